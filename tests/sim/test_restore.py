@@ -3,6 +3,7 @@
 import asyncio
 import re
 import shlex
+from contextlib import nullcontext
 from random import Random
 from unittest.mock import patch
 
@@ -10,6 +11,7 @@ import pytest
 
 from dds import Client
 from dds.client.objects.removal import Removal
+from dds.client.replicated.log.logs import Logs
 from dds.client.session import open_client
 from dds.client.stores.posts.post_packs import PostPacks
 from dds.node.keep.service import NodeService
@@ -487,19 +489,23 @@ def test_a_killed_restore_is_finished_by_repeating_it(tmp_path):
     play(a_restore_is_killed, tmp_path)
 
 
-async def a_post_is_removed_from_an_expired_log(world, options):
+async def a_post_is_removed_from_an_expired_log(world, options, can_revive):
     it, me = await begin(world, 3, renews=False)
     await me.put("kept", data(1, 900), "--append-log")
-    await me.put("regretted", data(2, 900), "--append-log")
+    regretted = (await me.put("regretted", data(2, 900), "--append-log"))["content"]
+    laptop = await it.users.restore(it.owner)
+    assert await me.names(laptop) == ["kept", "regretted"]
     await wait_days(world, 40)
-    await me.rm("regretted", *options)
-    await me.put("later", data(3, 900), "--append-log")
-    assert await me.names() == await me.names(await it.users.restore(it.owner)) == ["kept", "later"]
+    with nullcontext() if can_revive else patch.object(Logs, "revive", side_effect=UnavailableError("no receipts")):
+        await world.dds(me.home, "rm", "regretted", *options, "--yes")
+    await me.put("later", data(3, 900), "--append-log", home=laptop)
+    assert not await is_readable(world, me, regretted)
+    assert await me.names() == await me.names(laptop) == ["kept", "later"]
 
 
-@pytest.mark.parametrize("options", [(), ("--erase",)])
-def test_reviving_the_log_brings_back_no_removed_post(tmp_path, options):
-    play(a_post_is_removed_from_an_expired_log, tmp_path, options)
+@pytest.mark.parametrize(("options", "can_revive"), [((), True), (("--erase",), True), ((), False)])
+def test_reviving_the_log_brings_back_no_removed_post(tmp_path, options, can_revive):
+    play(a_post_is_removed_from_an_expired_log, tmp_path, options, can_revive)
 
 
 async def a_post_is_removed_while_nothing_can_be_stored(world):

@@ -23,6 +23,7 @@ from dds.client.objects.health import look, troubles
 from dds.client.objects.home_terms import LIST_PATIENCE_S
 from dds.client.objects.listing import scope
 from dds.client.payment.renewal_budget import ensure_budget
+from dds.client.stores.posts.choice import noted_anchor
 from dds.client.undo.large_removals import note_large_removals
 from dds.client.undo.schedule import DUE, INCOMPLETE_SINCE
 from dds.placement.roles import STORAGE_ROLES
@@ -133,6 +134,8 @@ class Watch:
                 with suppress(DDSError):  # the check matters more, and tomorrow's tries again
                     await ensure_budget(ledger, client.network.key, client.network.first_budget)
             await recover_after_rollback(client)
+            if ledger is not None and await asyncio.to_thread(noted_anchor, catalog):  # anybody may have revived it
+                await client.posts.pack_removed()
             if is_command:
                 return await check_releases(
                     client, settle_s=COMMAND_SETTLE_S, reading_s=COMMAND_READING_S, walk_s_max=COMMAND_WALK_S_MAX

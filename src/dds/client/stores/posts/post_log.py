@@ -7,6 +7,7 @@ from __future__ import annotations
 import asyncio
 import os
 import random
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -25,10 +26,13 @@ from dds.client.stores.posts.choice import ANCHOR_NAME, LABEL, ROOM_BYTES
 from dds.ledger.rent import stripe_count
 from dds.primitives.cid import CID
 from dds.primitives.errors import LogBehind, LogFenced, NotFoundError
+from dds.primitives.hashing import tagged_hash
+from dds.protocol.listings import POST_ID_BYTES
 from dds.protocol.post_terms import put_again, reference_in
 from dds.protocol.references import Reference, foremost, united
 from dds.protocol.terms import content_end, paid_until_ms
 from dds.runtime.tasks import cancel_all
+from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.post_index import PostRow
 from dds.wire.log import Post
 from dds.wire.posts import SALT_BYTES, Entry, Note, open_note, seal_note
@@ -78,15 +82,25 @@ class LoggedPost(NamedTuple):
         ).stating(self.references)
 
 
-def posts_in(key: LogKey, records: Iterable[Logged]) -> list[LoggedPost]:
-    """Return the posts that were not removed, each once.
+def removal_id(content: bytes, put_ms: int, name: str) -> bytes:
+    """What the catalog keeps of a removal that an expired log could not take. `put_ms`: that of the post's last record."""
+    return tagged_hash(b"dds/removed-post/v1", content, put_ms.to_bytes(8, "big"), name.encode())[:POST_ID_BYTES]
+
+
+def removed_ids(catalog: Catalog, ids: Collection[bytes]) -> set[bytes]:
+    return catalog.database.run("looking up removed posts", lambda: catalog.wanted.removed(ids)) if ids else set()
+
+
+def posts_in(key: LogKey, records: Iterable[Logged], catalog: Catalog | None = None) -> list[LoggedPost]:
+    """Return the posts that were not removed, each once. `catalog`: has the removals that the log could not take.
 
     Raises:
         FormatError: a newer release has written to the log.
     """
     found: dict[bytes, LoggedPost] = {}
-    for record in records:
-        note = open_note(key.signer.seed, record.data)
+    notes = [(record, open_note(key.signer.seed, record.data)) for record in records]
+    removed = {} if catalog is None else _removed_names(catalog, [note for _, note in notes])
+    for record, note in notes:
         earlier = found.pop(note.content, None)
         post = None if note.entry is None else LoggedPost(record.position, CID(note.content), note.entry, record.post)
         if earlier is not None and note.removed:
@@ -94,9 +108,25 @@ def posts_in(key: LogKey, records: Iterable[Logged]) -> list[LoggedPost]:
         elif earlier is not None and post is not None:
             references = [*earlier.references, *post.references]
             post = post._replace(entry=put_again(earlier.entry, post.entry)).stating(references)
+        if post is not None and (names := removed.get((note.content, post.entry.put_ms))):
+            post = post.without(names)
         if post is not None:
             found[note.content] = post
     return sorted(found.values(), key=lambda each: each.position)
+
+
+def _removed_names(catalog: Catalog, notes: Iterable[Note]) -> dict[tuple[bytes, int], set[str]]:
+    """The names that each post had lost as of the record with that date."""
+    names, ids = defaultdict[bytes, set[str]](set), dict[bytes, tuple[bytes, int, str]]()
+    for note in notes:
+        if note.entry is not None:
+            names[note.content].add(reference_in(note.entry).name)
+            asked = [(note.content, note.entry.put_ms, name) for name in names[note.content]]
+            ids |= {removal_id(*each): each for each in asked}
+    found = defaultdict[tuple[bytes, int], set[str]](set)
+    for content, put_ms, name in map(ids.__getitem__, removed_ids(catalog, ids)):
+        found[content, put_ms].add(name)
+    return found
 
 
 def last_puts(key: LogKey, records: Collection[Logged]) -> dict[CID, tuple[int, str]]:
@@ -139,7 +169,8 @@ def only_while(check: Callable[[], Awaitable[object]]) -> Iterator[None]:
 class PostLog:
     """The log of posts, opened on demand. Methods raise as `Logs.open` and `Log.append` do."""
 
-    def __init__(self, logs: Logs) -> None:
+    def __init__(self, logs: Logs, catalog: Catalog | None = None) -> None:
+        self.catalog = catalog  # see `posts_in`
         self.logs, self.key = logs, logs.key(LABEL, ROOM_BYTES)
         self._log: Log | None = None
         self._opening = asyncio.Lock()
@@ -230,7 +261,7 @@ class PostLog:
         return await self._with_open_log(truncate)
 
     def posts_in(self, records: Iterable[Logged]) -> list[LoggedPost]:
-        return posts_in(self.key, records)
+        return posts_in(self.key, records, self.catalog)
 
     async def _with_open_log(self, action: Callable[[Log], Awaitable[T]]) -> T:
         attempt = 0

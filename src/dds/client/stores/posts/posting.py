@@ -361,9 +361,12 @@ class Posting:
                     -((self._term.paid_until_ms - terms.until_ms) // terms.params.epoch_ms) if self._term.paid_until_ms else 0
                 )
                 until_ms = terms.until_ms + slack * terms.params.epoch_ms
+                had_ended = self._term.paid_until_ms <= self._network.now_ms()
                 stored = await self._log.logs.keep(key, None, until_ms, renewal=str(missing + slack))
                 self._batching.changed()
                 await self._log.close()  # a new anchor has other holders
+                if had_ended:
+                    await self._posts.pack_removed()
                 if stored is None:
                     notes[:] = [f"the term of {ANCHOR_NAME}, which pays for the log of small objects, was extended"]
                 elif stored.payment is not None:

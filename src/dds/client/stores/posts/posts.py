@@ -28,7 +28,7 @@ from dds.client.replicated.log.replay import Logged
 from dds.client.stores.catalog.sync import CatalogSync, report
 from dds.client.stores.posts.choice import ABANDONED, noted_anchor
 from dds.client.stores.posts.listing import notes_of_posts
-from dds.client.stores.posts.post_log import AnchorTerm, LoggedPost, PostLog, last_puts
+from dds.client.stores.posts.post_log import AnchorTerm, LoggedPost, PostLog, last_puts, posts_in, removal_id, removed_ids
 from dds.client.stores.posts.post_packs import PostPacks, TopUp
 from dds.client.stores.posts.reading import read_posts
 from dds.client.write.earlier_copy import refer_to
@@ -71,7 +71,7 @@ class Posts:
     def __init__(self, network: Network, catalog: Catalog, logs: Logs, sync: CatalogSync, storing: Storing) -> None:
         self._network, self._catalog, self._storing, self._sync = network, catalog, storing, sync
         self._packs = PostPacks(network, catalog, storing)
-        self.log = PostLog(logs)
+        self.log = PostLog(logs, catalog)
         self.term = AnchorTerm(network, self.log.key)
 
     async def anchor(self) -> CID:
@@ -85,7 +85,7 @@ class Posts:
             As `Logs.salvage`.
         """
         known = await asyncio.to_thread(self._catalog.posts.unpacked)
-        state = await read_posts(self.log.logs, self.log.key, with_unconfirmed=is_synced)
+        state = await read_posts(self.log.logs, self.log.key, self._catalog, with_unconfirmed=is_synced)
         for gap in state.unreadable:
             if isinstance(gap.error, FormatError):  # the posts that seem to be missing would be forgotten
                 raise gap.error
@@ -125,6 +125,7 @@ class Posts:
         the user.
         """
         catalog, now_ms = self._catalog, self._network.now_ms()
+        await asyncio.to_thread(self._forget_removed)
         rows = [row for row in await asyncio.to_thread(catalog.posts.unpacked) if row.ends_ms > now_ms]
         if not rows or await asyncio.to_thread(noted_anchor, catalog) is not None:
             return []
@@ -132,6 +133,31 @@ class Posts:
             return []
         await asyncio.to_thread(catalog.posts.replace, 0, (), rows)
         return [f"{row.name} is no longer listed: {ABANDONED}" for row in rows]
+
+    def _forget_removed(self) -> None:
+        """Apply the removals that another home could record only in the catalog."""
+        rows = self._catalog.posts.unpacked()
+        removed = removed_ids(self._catalog, [removal_id(row.cid, row.put_ms, name) for row in rows for name in _names(row)])
+        for row in rows if removed else ():
+            if not (left := [each for each in row.references if removal_id(row.cid, row.put_ms, each.name) not in removed]):
+                self._forget(row.cid)
+            elif len(left) < len(row.references):
+                self._catalog.posts.restate(row.stating(left))
+
+    async def pack_removed(self) -> None:
+        """After a revival, holders serve the posts that were removed while the log had expired. Packing ends that. If it fails,
+        the daily check repeats it.
+        """
+        try:
+            found = await self.log.logs.read_what_is_left(self.log.key)
+            if found is None or not (logged := posts_in(self.log.key, found.records)):
+                return
+            if await self._sync.is_on():
+                await self._sync.pull()
+            if len(self.log.posts_in(found.records)) < len(logged):
+                await self.pack(only_store=True)
+        except DDSError as error:
+            logging.getLogger(__name__).info("the log of posts was not checked for removed posts: %s", error.message)
 
     def _record(
         self,
@@ -237,12 +263,11 @@ class Posts:
         return with_logged(plan)
 
     async def _revive_for_removal(self) -> None:
-        """An expired log takes no record of a removal, so the post would return with the next revival."""
+        """An expired log takes no record of a removal, and gives no post that could be stored for a restore."""
         try:
             with separately(), unattended(self._catalog.path, "recording a removal"), spending_limit(AMOUNT_MAX) as limit:
                 is_revived = await self.log.logs.revive(self.log.key, REMOVAL_TERM)
-        except DDSError as error:
-            told.warning("if the log of small objects has expired, reviving it will undo this removal: %s", error.message)
+        except DDSError:  # the catalog records the removal instead
             return
         if is_revived:
             await self.log.close()
@@ -267,8 +292,9 @@ class Posts:
         """Remove these names of posts that have others. Raises as `_withdraw`."""
         try:
             async with only_packing(self._catalog, LOCK_WAIT_S):
-                with suppress(NotFoundError):  # the log has expired
-                    await self._append_removals(going)
+                await self._append_removals(going)
+        except NotFoundError:  # the log has expired
+            await self._record_in_catalog(going)
         except LogFull:
             await self.pack()
         if await self._sync.is_on():
@@ -303,8 +329,9 @@ class Posts:
 
         try:
             async with only_packing(self._catalog, LOCK_WAIT_S):
-                with suppress(NotFoundError):  # the log has expired
-                    await gather_all([self.log.append(row.cid, removed=_names(row)) for row in rows])
+                await gather_all([self.log.append(row.cid, removed=_names(row)) for row in rows])
+        except NotFoundError:  # the log has expired
+            await self._record_in_catalog({row.cid: _names(row) for row in rows})
         except LogFull:
             await self.pack(without={row.cid for row in rows}, gives_up=is_removed)
         for row in rows:
@@ -314,6 +341,19 @@ class Posts:
                 found = await self.log.salvage()
                 if not (self.log.posts_in(found.records) or last_puts(self.log.key, found.records)):
                     await self.log.drop(found.records, [gap for gap in found.gaps if is_removed(gap, found.silent)])
+
+    async def _record_in_catalog(self, going: Mapping[CID, Sequence[str]]) -> None:
+        """Keep these names removed if their expired log is revived, or its holders get a new one."""
+        catalog = self._catalog
+
+        def record() -> None:
+            for row in filter(None, map(catalog.posts.get, going)):
+                catalog.wanted.note_removed(removal_id(row.cid, row.put_ms, name) for name in going[row.cid])
+
+        await asyncio.to_thread(catalog.database.batch, "recording a removal", record)
+        if await self._sync.is_on():
+            with suppress(DDSError):  # it stays pending
+                report(await self._sync.sync())
 
     def _forget(self, content: CID) -> None:
         self._catalog.posts.forget(content)
@@ -397,6 +437,10 @@ class Posts:
     def _unstored(self, records: Sequence[Logged], posts: Sequence[LoggedPost], excused: Collection[CID]) -> list[int]:
         """The positions of those that packing has missed. Truncating has no notice period, so this does not trust it."""
         live = {cid: each for cid, each in last_puts(self.log.key, records).items() if cid not in excused}
+        for post in posts_in(self.log.key, records):
+            ids = {removal_id(post.content, post.entry.put_ms, each.name) for each in post.references}
+            if removed_ids(self._catalog, ids) == ids:
+                live.pop(post.content, None)
         live |= {each.content: (each.position, each.entry.name) for each in posts}
         stored = {note.cid for note in self._catalog.contents_of(live)}
         missed = [each for cid, each in live.items() if cid not in stored]

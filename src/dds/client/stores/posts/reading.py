@@ -26,6 +26,7 @@ from dds.primitives.errors import (
     RemoteError,
 )
 from dds.primitives.text import counted
+from dds.storage.client_state.catalog import Catalog
 from dds.wire.posts import open_note
 
 WHOLE: Final = "the log of small objects"
@@ -38,9 +39,12 @@ class LoggedPosts:
     confirmed: Salvage | None = None  # None: no quorum has shown the log, so a missing post proves nothing
 
 
-async def read_posts(logs: Logs, key: LogKey, *, with_unconfirmed: bool = True, or_claimed: bool = False) -> State[LoggedPosts]:
+async def read_posts(
+    logs: Logs, key: LogKey, catalog: Catalog | None = None, *, with_unconfirmed: bool = True, or_claimed: bool = False
+) -> State[LoggedPosts]:
     """`logs` may be those of another identity. `with_unconfirmed`: if the log has expired, or if the ledger or too many
     holders do not answer, take what any holder shows. `or_claimed`: also if the ledger has forgotten the log.
+    `catalog`: see `posts_in`.
     """
     gaps = list[Gap]()
     doubts = list[Gap]()
@@ -59,10 +63,10 @@ async def read_posts(logs: Logs, key: LogKey, *, with_unconfirmed: bool = True, 
                 records = await logs.glimpse(key)
         (doubts if records else gaps).append(Gap(WHOLE, error))
     try:
-        posts = posts_in(key, records)
+        posts = posts_in(key, records, catalog)
     except FormatError as error:
         gaps.append(Gap(f"a record in {WHOLE}", error))
-        posts = posts_in(key, _readable(key, records))
+        posts = posts_in(key, _readable(key, records), catalog)
     gaps += [Gap(each.entry.name, ContentRefused("its holders withhold it")) for each in posts if each.post is None]
     needs = {await asyncio.to_thread(lambda: key.anchor.content): WHOLE} if posts else {}
     return State(LoggedPosts(posts, records, found), needs, gaps, doubts)

@@ -141,6 +141,8 @@ class PostRouting:
         """Posts come back with their anchor, and are reported with its date. Pack them, and `renew` them up to that."""
         logged = await self.logged()
         if not (revived := {row.content: row for row in result.contents if row.content in logged and row.after_ms}):
+            if await asyncio.to_thread(noted_anchor, self._catalog) in {row.content for row in result.contents}:
+                await self._posts().pack_removed()
             return result
         await self.pack()
         ends = await asyncio.to_thread(self._catalog.terms.ends, list(revived))
