@@ -1,12 +1,14 @@
 """A home's gateway and Python clients stop serving what it has removed, whatever their caches and the nodes still have."""
 
 import asyncio
+from unittest.mock import patch
 
 import pytest
 
 from dds.api.client import Client
+from dds.client.objects.withdrawing import Withdrawal
 from dds.primitives.cid import parse_cid
-from dds.primitives.errors import NotFoundError
+from dds.primitives.errors import InputError, NotFoundError, UnavailableError
 from tests.sim.test_erasure import is_readable
 from tests.sim.test_removed_is_offline import ON_EVERY_NODE
 from tests.sim.test_restore import begin, data
@@ -82,6 +84,28 @@ async def others_store_it(world):
 
 def test_another_publishers_copy_and_a_later_put_elsewhere_are_served(tmp_path):
     play(others_store_it, tmp_path)
+
+
+async def another_home_removes_it(world):
+    _, me = await begin(world, 4)
+    photo, note = (await me.put("photo", data(1)))["content"], (await me.put("note", data(2)))["content"]
+    await me.dds(laptop := me.other_home("laptop"), "catalog sync")
+
+    script = world.embed(laptop, "script")
+    client = await script.call(Client(laptop.home.root).__aenter__())
+    assert await script.call(client.read(photo)) == data(1)
+    await me.rm("photo")
+    with patch.object(Withdrawal, "run", side_effect=UnavailableError("its holders are slow")):
+        assert not (await world.dds(me.home, "rm", "note", "--yes")).ok
+    with pytest.raises(InputError, match="was removed"):
+        await script.call(client.renew(note, max_cost="1"))
+    await world.leap(10 * MINUTE_S)
+    with pytest.raises(NotFoundError):
+        await script.call(client.read(photo))
+
+
+def test_a_client_in_another_home_neither_serves_nor_renews_what_was_removed(tmp_path):
+    play(another_home_removes_it, tmp_path)
 
 
 async def a_program_removes_and_restores(world, options):

@@ -54,8 +54,11 @@ class Lifecycle:
         adopt: bool,
         listed: Collection[CID] = (),
         since_ms: Mapping[CID, int] | None = None,
+        own: Collection[CID] = (),
     ) -> RenewalResult:
+        """`own`: the user's objects when the renewal began. One that another home has removed since must not be adopted."""
         async with using_segments(self._catalog), relying(self.network, self._catalog, self._ledger):
+            await asyncio.to_thread(self._refuse_removed, [cid for cid in contents if cid in own and cid not in listed])
             with quoted(confirm) as limiting:
                 renewal, adoption = await self._renewal(contents, term, adopt=adopt, listed=listed, since_ms=since_ms)
                 renewal.confirm = limiting
@@ -246,6 +249,11 @@ class Lifecycle:
         ledger = self._ledger
         if end is None and ledger is not None:
             await explain_unpaid(error, self.network, ledger, content)
+
+    def _refuse_removed(self, contents: Sequence[CID]) -> None:
+        for content in contents:
+            if hint := self._undo_hint([content]):
+                raise InputError(f"{cid_text(content)} was removed in another home; nothing was renewed", hint=hint)
 
     def _undo_hint(self, contents: Sequence[CID]) -> str:
         for content in contents:
