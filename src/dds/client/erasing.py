@@ -16,12 +16,12 @@ from dds.client.maintenance.compaction.compaction import AFTER_REMOVAL_BYTES_MAX
 from dds.client.maintenance.compaction.other_homes import for_each
 from dds.client.objects.erased_segments import limit_erased
 from dds.client.objects.settling import shares_catalog
+from dds.client.objects.unfinished_removals import PURGE_RETRY, WITHDRAWAL_RETRY, is_purge_due, is_withdrawal_due, postpone
 from dds.client.objects.withdrawing import NeededElsewhereError, Withdrawal
 from dds.client.payment.headroom import Purpose, storing_for
 from dds.client.reader import silent
 from dds.client.results import Progress
 from dds.client.session import ClientSession
-from dds.client.undo.unfinished import PURGE_RETRY, WITHDRAWAL_RETRY, is_purge_due, is_withdrawal_due, postpone
 from dds.ledger.notice import EXPIRED_MS, NOTICE_MS_MAX
 from dds.ledger_client.spending import quoted
 from dds.ledger_client.unattended import unattended
@@ -138,7 +138,8 @@ async def withdraw_queued(client: ClientSession, *, wait_ms: int = BATCH_MS) -> 
     if not (queued := await asyncio.to_thread(catalog.removed.to_withdraw)):
         return Withdrawn()
     result = await _withdraw_all(client, queued, wait_ms)
-    if not catalog.refusal and await asyncio.to_thread(catalog.removed.to_withdraw):
+    left = await asyncio.to_thread(catalog.removed.to_withdraw)
+    if left and not catalog.refusal:
         await asyncio.to_thread(postpone, catalog, WITHDRAWAL_RETRY, client.network.now_ms())
     return result
 

@@ -134,7 +134,7 @@ class Watch:
                 with suppress(DDSError):  # the check matters more, and tomorrow's tries again
                     await ensure_budget(ledger, client.network.key, client.network.first_budget)
             await recover_after_rollback(client)
-            if ledger is not None and await asyncio.to_thread(noted_anchor, catalog):  # anybody may have revived it
+            if await asyncio.to_thread(noted_anchor, catalog) is not None and ledger is not None:  # anybody may revive it
                 await client.posts.pack_removed()
             if is_command:
                 return await check_releases(
