@@ -58,7 +58,7 @@ async def the_log_of_posts_is_read_without_its_first_record(world):
     await it.dds("renew", "--auto", "1", "--yes")
     notes = [{"text": b"note %d" % at, "tags": b"%d" % at} for at in range(3)]
     posts = [(await it.dds("put", it.users.write(each, "note"), "--append-log", "--yes"))["content"] for each in notes]
-    plant(post_log.posts_in, "for record in records:", "for record in list(records)[1:]:")
+    plant(post_log.posts_in, "for record, note in notes:", "for record, note in notes[1:]:")
     await it.typed("compact", "--yes")
     await live_on(it)
     assert await it.reads_later(posts[0], notes[0])
