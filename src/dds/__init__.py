@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     )
     from dds.api.shares import Shared
     from dds.api.sync import SyncClient, SyncFile
-    from dds.api.undo import RemovedContent, Restored
+    from dds.api.undo import Removed, RemovedContent, Restored
     from dds.client.results import Progress, UnfinishedPut
     from dds.primitives.errors import (
         ConfigError,
@@ -70,9 +70,9 @@ __all__ = [
     "DiskFullError", "Endowed", "Entry", "Erased", "File", "FormatError", "GetAllResult", "HomeContent", "InputError",
     "IntegrityError", "LedgerRefused", "LimitError", "LinkDown", "LocalError", "Moved", "NoEntryError", "NotEnoughFragments",
     "NotEnoughNodes", "NotFoundError", "PartlyStoredError", "PaymentRequired", "PrivateError", "Progress", "Published", "Quote",
-    "RemoteError", "RemovedContent", "Renewed", "Repaired", "Restored", "Shared", "SourceChangedError", "Sponsorship", "Stat",
-    "StorageError", "Stored", "SyncClient", "SyncFile", "UnavailableError", "UnfinishedPut", "UnsupportedVersion",
-    "Version", "__version__", "get_all",
+    "RemoteError", "Removed", "RemovedContent", "Renewed", "Repaired", "Restored", "Shared", "SourceChangedError",
+    "Sponsorship", "Stat", "StorageError", "Stored", "SyncClient", "SyncFile", "UnavailableError", "UnfinishedPut",
+    "UnsupportedVersion", "Version", "__version__", "get_all",
 ]  # fmt: skip
 
 # Searched in this order, the cheapest import first.

@@ -16,6 +16,8 @@ from dds.api.costs import accepting
 from dds.api.shutdown import abandon
 from dds.client import session as core
 from dds.client.link_lookup import LinkLookup
+from dds.client.objects.shares import due_shares
+from dds.client.objects.unfinished_removals import has_due_removals
 from dds.client.payment.due_consents import has_due_consents
 from dds.client.results import Progress
 from dds.client.undo.schedule import is_overdue
@@ -51,6 +53,15 @@ async def _catch_up(client: core.ClientSession) -> None:
 
             for each in await Watch(client.home, lambda: nullcontext(client)).catch_up(client.catalog, now_ms):
                 logging.getLogger(TOLD).warning("%s; %s", each.found, each.todo)
+        if await asyncio.to_thread(due_shares, client.catalog, now_ms):
+            from dds.client.ended_shares import remove_ended_shares
+
+            with suppress(DDSError):  # the next attempt repeats it
+                await remove_ended_shares(client)
+        if await asyncio.to_thread(has_due_removals, client.home, client.catalog, client.network.now_ms()):
+            from dds.client.erasing import finish_removals
+
+            await finish_removals(client, partial(logging.getLogger(TOLD).warning, "%s"))
         if await asyncio.to_thread(has_due_consents, client.catalog, now_ms):
             from dds.client.payment.late_consents import repeat_consents
 
@@ -108,6 +119,7 @@ class Connection:
         connect = partial(core.open_client, self._home, region=self._region, grant=self._grant)
         self._core = await self._stack.enter_async_context(when_online(connect, self._wait_ms, logging.getLogger(TOLD).warning))
         self._links = LinkLookup(self._core)
+        self._core.use_leases()
         self._core.network.client.limit_rate(self._bytes_per_s_max)
         try:
             await self._core.network.connections.open()

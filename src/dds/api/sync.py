@@ -42,7 +42,7 @@ from dds.api.results import (
 )
 from dds.api.shares import Shared
 from dds.api.shutdown import abandon, at_end
-from dds.api.undo import RemovedContent, Restored
+from dds.api.undo import Removed, RemovedContent, Restored
 from dds.client.read.tree_changes import Change
 from dds.client.results import UnfinishedPut
 from dds.primitives.errors import InputError
@@ -274,7 +274,7 @@ class SyncClient:
         name: str | None = None,
         at: When | None = None,
         all_versions: bool = False,
-    ) -> Erased | None:
+    ) -> Erased | Removed:
         """As `Client.remove`."""
         return self._run(
             self._client.remove(

@@ -1,4 +1,4 @@
-"""The results of `Client.removed` and `Client.restore`."""
+"""The results of `Client.remove`, `Client.removed` and `Client.restore`."""
 
 from __future__ import annotations
 
@@ -12,6 +12,13 @@ from dds.primitives.cid import cid_text
 if TYPE_CHECKING:
     from dds.client.undo.removed import RemovedRow
     from dds.client.undo.restoring import Restore
+
+
+@dataclass(frozen=True, slots=True)
+class Removed:
+    """The result of `remove` without `erase`."""
+
+    still_readable: dict[str, str]  # the ContentIDs that are not offline, each with the reason
 
 
 @dataclass(frozen=True, slots=True)

@@ -70,6 +70,10 @@ class Reader:
             files = HomeCache(home.cache_dir, home.client_config().cache_bytes_max, DenylistFile.of_home(home))
             self._contents.disk = DiskCache(files)
 
+    def use_leases(self) -> None:
+        """For a program that may stay open: stop serving cached objects that nodes no longer serve."""
+        self._contents.has_leases = True
+
     def read_ahead_eagerly(self) -> None:
         """For a server, whose visitors will probably ask for a file's neighbours too."""
         self._contents.ahead.is_eager = True

@@ -25,6 +25,7 @@ from dds.client.stores.catalog.schedule import SyncScheduler
 from dds.content.private import Envelope, Keys
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, PrivateError, UnavailableError
+from dds.protocol.references import puts
 from dds.runtime.tasks import in_stoppable_thread
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.daemon_records import Private
@@ -579,12 +580,19 @@ class ContentWriter(Reader):
         from dds.client.objects.revival import Reviver
 
         self._catalog.check_writable()
+        own = await asyncio.to_thread(lambda: {cid for cid in contents if puts(self._catalog.references(cid))})
 
         async def renew(wanted: Sequence[CID], confirm: Callable[[RenewalOffer], bool], term: str = term) -> RenewalResult:
             failed = await self._log.pack_to_renew(wanted, self.refresh_catalog, confirm)
             unpacked = {row.content for row in failed}
             result = await self._own_terms().renew(
-                [cid for cid in wanted if cid not in unpacked], term, confirm, adopt=adopt, listed=listed, since_ms=since_ms
+                [cid for cid in wanted if cid not in unpacked],
+                term,
+                confirm,
+                adopt=adopt,
+                listed=listed,
+                since_ms=since_ms,
+                own=own,
             )
             return replace(result, contents=[*result.contents, *failed])
 

@@ -32,6 +32,7 @@ from dds.wire.catalog import (
 Records = tuple[ReferenceRecord, ...]  # in the order of their ids
 ID_BYTES: Final = 10
 CONVERTED_ID_BYTES: Final = 9  # the length tells the two kinds apart
+POST_ID_BYTES: Final = 8  # of a post that was removed while its log had expired
 _DAMAGED: Final = b"\xc1"  # decodes as nothing
 
 

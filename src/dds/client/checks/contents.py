@@ -16,6 +16,7 @@ from dds.client.objects.home_terms import HomeTerms, noted_terms
 from dds.client.objects.listing import ContentRow, list_rows, stored_rows
 from dds.client.objects.shares import origin_of
 from dds.client.objects.stored_until import earliest_text, first_to_end, until_fields
+from dds.client.objects.unfinished_removals import removal_findings
 from dds.client.payment.renewal_budget import budget_problem
 from dds.client.payment.runway import money_findings
 from dds.client.stores.posts.listing import with_posts
@@ -144,6 +145,7 @@ def check_alerts(home: Home, now_ms: int) -> Iterator[Check]:
             note_large_removals(home, catalog, now_ms)
             backups = backup_findings(catalog, now_ms)
             backups += [each for found in schedule_sources(home, catalog, now_ms).values() for each in found]
+            backups += removal_findings(home, catalog, now_ms)
     yield from check_schedules(home, now_ms)
     for finding in backups:
         yield Check("alert", "warn", printable(finding.found), printable(finding.todo), {"code": finding.code})

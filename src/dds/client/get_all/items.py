@@ -221,7 +221,7 @@ class Holdings:
 
     async def _read_posts(self) -> bool:
         """Returns whether anything is known of the log."""
-        state = await read_posts(self.client.logs, self.client.posts.log.key, or_claimed=True)
+        state = await read_posts(self.client.logs, self.client.posts.log.key, self.client.catalog, or_claimed=True)
         state = await self._doubting_unregistered(state, self.client.posts.log.key)
         for each in self._noting(state).posts:
             entry = each.entry

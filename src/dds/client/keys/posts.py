@@ -24,7 +24,7 @@ async def plan_posts(succession: Succession) -> None:
     """Packing stores one segment for the posts of each end date."""
     with suppress(DDSError):  # `inherit_posts` reports it
         log = succession.old.posts.log
-        posts = (await read_posts(log.logs, log.key)).value.posts
+        posts = (await read_posts(log.logs, log.key, log.catalog)).value.posts
         anchor_ms = await _anchor_ms(succession, posts)
         sizes = Counter[int]()
         for post in posts:
@@ -68,7 +68,7 @@ async def _read(succession: Succession) -> LoggedPosts:
     except DDSError as error:
         if succession.since_ms is None:  # otherwise a thief may have blocked it
             succession.problems.append(f"{WHOLE}: {error.message}")
-    state = await read_posts(log.logs, log.key)
+    state = await read_posts(log.logs, log.key, log.catalog)
     for gap in state.gaps:
         if not isinstance(gap.error, ContentRefused):  # packing reports those
             (succession.problems if isinstance(gap.error, OUTAGES) else succession.notes).append(str(gap))

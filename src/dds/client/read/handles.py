@@ -34,15 +34,18 @@ from dds.primitives.errors import (
     FormatError,
     InputError,
     LongBlockError,
+    NotFoundError,
     UnavailableError,
 )
 from dds.primitives.ids import NodeID
+from dds.protocol.erasure import CACHE_LEASE_MS
 from dds.runtime.tasks import cancel_all
 from dds.storage.client_state.catalog import Catalog
 
 CONTENTS_HELD_MAX: Final = 1024
 KEPT: Final = Kept(segments=64, entries=16_384)  # per object; about 10 MB at most
 REMOVAL_NOTICED_S: Final = 5.0  # cached blocks are served this long without asking the catalog whether they were removed
+LEASE_LOOKUP_S: Final = 15.0  # then the nodes count as not answering
 SEARCH_AGAIN_S: Final = 10.0  # a failure after this long starts a new search before it is reported
 
 
@@ -59,6 +62,7 @@ class ContentHandles:
         self.kept = KEPT._replace(ahead=self.ahead, packs=KnownPacks())
         self.under_way: set[asyncio.Task[None]] = set()  # read-ahead tasks, whose streams may be abandoned
         self.is_closed = False
+        self.has_leases = False  # each object is looked up again after CACHE_LEASE_MS; a gateway has leases of its own
         self._held: dict[CID, ContentHandle] = {}  # most recently used last
 
     def of(self, content: CID) -> ContentHandle:
@@ -94,6 +98,7 @@ class ContentHandle:
         self._resting: set[asyncio.Task[None]] = set()
         self.checked_until_s = float("-inf")  # in event loop time
         self._outlasted_ms: int | None = None  # the home's removal after which nodes have shown another copy
+        self._leased_s = asyncio.get_running_loop().time()
         self._removals: int | None = None  # for a part: those around it, when it was last checked
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
@@ -138,8 +143,21 @@ class ContentHandle:
         may_be_removed = removals != self._removals and (removals, self._removals) != (0, None)
         if may_be_removed or (through_ms is not None and through_ms != self._outlasted_ms):
             await self.confirm()
+        elif self._held.has_leases and now_s >= self._leased_s + CACHE_LEASE_MS / 1000:
+            await self._renew_lease(now_s)
         self._outlasted_ms, self._removals = through_ms, removals
         self.checked_until_s = now_s + REMOVAL_NOTICED_S
+
+    async def _renew_lease(self, now_s: float) -> None:
+        """Only the nodes know of other homes' removals. While they do not answer, the caches go on serving."""
+        self._leased_s = now_s  # first, so that concurrent reads do not ask too
+        try:
+            async with asyncio.timeout(LEASE_LOOKUP_S):
+                await self.confirm()
+        except (UnavailableError, TimeoutError) as error:
+            if isinstance(error, NotFoundError):
+                self._leased_s = self.checked_until_s = float("-inf")
+                raise
 
     def _check_open(self) -> None:
         if self._held.is_closed:

@@ -85,10 +85,6 @@ class RemovedRecords:
         self.add(UNKNOWN_OBJECT, end_epochs, now_ms, is_erased=True)
         self._write("UPDATE erased SET end_epoch = ?2 WHERE segment = ?1 AND end_epoch IS NULL", list(end_epochs.items()))
 
-    def has_interrupted(self, now_ms: int) -> bool:
-        """Whether the repack of such a segment is due."""
-        return bool(self._rows("SELECT 1 FROM removed WHERE cid = ? AND due_ms <= ? LIMIT 1", UNKNOWN_OBJECT, now_ms))
-
     def interrupted(self) -> dict[SegmentID, int]:
         return dict(self._rows("SELECT segment, end_epoch FROM erased WHERE end_epoch IS NOT NULL"))
 

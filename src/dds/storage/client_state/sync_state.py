@@ -22,6 +22,7 @@ from dds.primitives.ids import SegmentID
 from dds.protocol.catalog import descends, merge_pins, merge_tombstones
 from dds.protocol.erasure import PURGE_AFTER_MS, REPACKS_MS_MAX
 from dds.protocol.listings import (
+    POST_ID_BYTES,
     converted_references,
     entry_in,
     entry_of,
@@ -138,6 +139,8 @@ class SyncState:
             others = {
                 key: value for key, value in changes.items() if not key.startswith((PINS_KEY, TOMBSTONE_KEY, REMOVED_KEY))
             }
+            # No other change comes with these.
+            others |= {key: b"" for key in changes if key.startswith(REMOVED_KEY) and len(key) == 1 + POST_ID_BYTES}
             return changes if with_pins and (others or any(changes.values())) else others
 
         return self._db.run("comparing the catalog with the network's", look)

@@ -10,13 +10,13 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from dds.client.ended_shares import remove_ended_shares
-from dds.client.erasing import purge_due
+from dds.client.erasing import finish_removals
 from dds.client.objects.shares import due_shares
+from dds.client.objects.unfinished_removals import has_due_removals
 from dds.client.payment.due_consents import has_due_consents
 from dds.client.payment.late_consents import repeat_consents
 from dds.client.session import ClientSession, open_client
 from dds.client.undo.watch import Watch
-from dds.ledger_client.unattended import unattended
 from dds.primitives.text import printable
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.disk.clock import wall_clock_ms
@@ -33,12 +33,11 @@ def catch_up(home: Home, run: Callable[[Coroutine[Any, Any, None]], None], bytes
             if await asyncio.to_thread(due_shares, catalog, wall_clock_ms()):
                 async with connect() as client:
                     await remove_ended_shares(client)
-            if await asyncio.to_thread(catalog.removed.has_interrupted, wall_clock_ms()):
+            if await asyncio.to_thread(has_due_removals, home, catalog, wall_clock_ms()):
                 async with connect() as client:
-                    with unattended(catalog.path, "purging removed data"):
-                        purged = await purge_due(client, only_erased=True)
-                for problem in purged.problems:
-                    print(printable(f"warning: erased data is still on the network: {problem}"), file=sys.stderr, flush=True)
+                    await finish_removals(
+                        client, lambda text: print(printable(f"warning: {text}"), file=sys.stderr, flush=True)
+                    )
             if await asyncio.to_thread(has_due_consents, catalog, wall_clock_ms()):
                 async with connect() as client:
                     await repeat_consents(client.network, client.catalog)

@@ -178,7 +178,7 @@ class Command:
 @contextmanager
 def _then_catching_up(session: Session) -> Iterator[None]:
     """After a command that has run to its end, whatever its exit status, do a part of an overdue daily check, remove
-    ended shares, repeat failed consents, and repack what it has taken back with erased data.
+    ended shares, repeat failed consents, and finish earlier removals.
     """
 
     def catch_up() -> None:
@@ -315,6 +315,7 @@ def with_client(
     home.client_config()  # fails with its hint before anything heavy is imported
     with nullcontext() if "dds.client.session" in sys.modules else loading_modules():
         from dds.client.objects.shares import due_shares
+        from dds.client.objects.unfinished_removals import has_due_removals
         from dds.client.payment.due_consents import has_due_consents
         from dds.client.session import open_client
         from dds.client.undo.schedule import is_overdue
@@ -335,7 +336,7 @@ def with_client(
                     is_overdue(catalog, now_ms, is_put=is_put)
                     or due_shares(catalog, now_ms)
                     or has_due_consents(catalog, now_ms)
-                    or catalog.removed.has_interrupted(now_ms)
+                    or has_due_removals(home, catalog, now_ms)
                 ):
                     session.overdue.append(home)
             return result
