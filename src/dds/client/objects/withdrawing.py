@@ -8,6 +8,7 @@ from contextlib import aclosing, closing, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from dds.client.discovery.annotations import own_annotations
 from dds.client.discovery.former_keys import former_keys
 from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.manifest_search import ManifestSearch
@@ -27,6 +28,7 @@ from dds.protocol.keeping import outlasts_erasure, running
 from dds.protocol.replacement import paying
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.fragments.manifest_order import named_segments
+from dds.wire.annotations import Purpose
 from dds.wire.api import MANIFESTS_PER_REPLY_MAX
 from dds.wire.log import LOGGED_CLASS
 from dds.wire.manifest import Manifest, open_manifest
@@ -53,6 +55,7 @@ class Withdrawal:
     stays: str = ""  # why its bytes stay on the network
     withdrawn_ms: list[int] = field(default_factory=list)  # the dates of the manifests that it has withdrawn
     is_readable: bool = False  # for that reason, others can still read it too
+    is_disputed: bool = False  # another home has relied on its segments. If that has ended, the home may still revive them
 
     async def run(self) -> None:
         """
@@ -84,6 +87,15 @@ class Withdrawal:
                 except UnavailableError:
                     self.stays = "some nodes still serve a former key's manifest of it; erase it again later"
                     self.is_readable = True
+
+    async def indexed_and_shared(self) -> list[SegmentID]:
+        """After `run`: the segments that other objects keep, and whose pointers may still lead to its files."""
+        network, shared = self.network, await asyncio.to_thread(self.catalog.terms.needed, self.segments)
+        if not (shared and self.withdrawn_ms) or (ledger := network.configured_ledger()) is None:
+            return []
+        books = await read_books(ledger, network.key.public, sorted(shared), network.now_ms)
+        found = await own_annotations(network, Purpose.BLOCKS, await holders_of(network, ledger, books, shared))
+        return [at for at, holders in found.items() if holders]
 
     async def _holders(self, segments: Collection[SegmentID]) -> list[NodeID]:
         if (ledger := self.network.configured_ledger()) is None or not segments:
@@ -134,7 +146,8 @@ class Withdrawal:
             planner = Planner(ledger, network.key, catalog, network, shares_catalog(catalog), is_asked=True)
             if named & held:
                 raise UnavailableError("a running put of this home uses its data")
-            if any(running(books, each) for each in named - known) or await planner.relied_on_elsewhere(books, named):
+            is_needed = (self.is_disputed and bool(named)) or any(running(books, each) for each in named - known)
+            if is_needed or await planner.relied_on_elsewhere(books, named):
                 raise NeededElsewhereError("another home of this key may have stored it too (see 'dds catalog check')")
         return not await asyncio.to_thread(catalog.references, self.content)
 
