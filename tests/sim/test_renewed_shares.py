@@ -12,7 +12,7 @@ def as_release_0_4():
 
 
 def without_ending_shares():
-    return patch("dds.apps.cli.common.overdue_check.due_shares", return_value=[])
+    return patch("dds.client.overdue_work.due_shares", return_value=[])
 
 
 async def an_earlier_share(world):

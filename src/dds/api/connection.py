@@ -16,11 +16,8 @@ from dds.api.costs import accepting
 from dds.api.shutdown import abandon
 from dds.client import session as core
 from dds.client.link_lookup import LinkLookup
-from dds.client.objects.shares import due_shares
-from dds.client.objects.unfinished_removals import has_due_removals
-from dds.client.payment.due_consents import has_due_consents
+from dds.client.overdue_work import do_overdue_work, has_overdue_work
 from dds.client.results import Progress
-from dds.client.undo.schedule import is_overdue
 from dds.client.waiting import parse_wait_ms, when_online
 from dds.ledger_client.spending import Priced
 from dds.primitives.amounts import parse_rate
@@ -45,27 +42,11 @@ async def _send_leftovers(client: core.ClientSession) -> None:
 
 
 async def _catch_up(client: core.ClientSession) -> None:
-    """Do a part of an overdue daily check, as a command does. Source: docs/spec/daily-check.md, "Without a daemon"."""
+    home, catalog, clock_ms = client.home, client.catalog, client.network.now_ms
     try:
-        now_ms = client.network.now_ms()
-        if client.network.configured_ledger() is not None and await asyncio.to_thread(is_overdue, client.catalog, now_ms):
-            from dds.client.undo.watch import Watch
-
-            for each in await Watch(client.home, lambda: nullcontext(client)).catch_up(client.catalog, now_ms):
-                logging.getLogger(TOLD).warning("%s; %s", each.found, each.todo)
-        if await asyncio.to_thread(due_shares, client.catalog, now_ms):
-            from dds.client.ended_shares import remove_ended_shares
-
-            with suppress(DDSError):  # the next attempt repeats it
-                await remove_ended_shares(client)
-        if await asyncio.to_thread(has_due_removals, client.home, client.catalog, client.network.now_ms()):
-            from dds.client.erasing import finish_removals
-
-            await finish_removals(client, partial(logging.getLogger(TOLD).warning, "%s"))
-        if await asyncio.to_thread(has_due_consents, client.catalog, now_ms):
-            from dds.client.payment.late_consents import repeat_consents
-
-            await repeat_consents(client.network, client.catalog)
+        if await asyncio.to_thread(has_overdue_work, home, catalog, clock_ms()):
+            warn = partial(logging.getLogger(TOLD).warning, "%s")
+            await do_overdue_work(home, catalog, lambda: nullcontext(client), clock_ms, warn)
     except Exception as error:  # it must not fail the program, and a later attempt repeats it
         logging.getLogger(__name__).info("the daily check failed: %r", error)
 

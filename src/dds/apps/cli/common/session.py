@@ -314,11 +314,8 @@ def with_client(
     home = session.open_home()
     home.client_config()  # fails with its hint before anything heavy is imported
     with nullcontext() if "dds.client.session" in sys.modules else loading_modules():
-        from dds.client.objects.shares import due_shares
-        from dds.client.objects.unfinished_removals import has_due_removals
-        from dds.client.payment.due_consents import has_due_consents
+        from dds.client.overdue_work import has_overdue_work
         from dds.client.session import open_client
-        from dds.client.undo.schedule import is_overdue
         from dds.client.waiting import when_online
 
     async def work() -> T:
@@ -331,13 +328,7 @@ def with_client(
             if unsent := await client.send_changes():
                 session.unsent.append(unsent)
             with suppress(DDSError):
-                catalog, now_ms = client.catalog, client.network.now_ms()
-                if home.client_config().ledger and (
-                    is_overdue(catalog, now_ms, is_put=is_put)
-                    or due_shares(catalog, now_ms)
-                    or has_due_consents(catalog, now_ms)
-                    or has_due_removals(home, catalog, now_ms)
-                ):
+                if has_overdue_work(home, client.catalog, client.network.now_ms(), is_put=is_put):
                     session.overdue.append(home)
             return result
 
