@@ -16,6 +16,7 @@ from dds.node.context import NodeContext
 from dds.node.keep.erased_pointers import ErasedPointers
 from dds.node.keep.folds import Folds
 from dds.node.keep.manifest_keeper import ManifestKeeper
+from dds.node.keep.offline_segments import OfflineSegments
 from dds.node.keep.routes import NodeRoutes, RouteHooks
 from dds.node.keep.service import CommitResult, NodeService
 from dds.node.keep.staging import StagingQuota
@@ -141,7 +142,8 @@ class Assembly:
         if self._manifests is not None:
             self._manifests.meet = self._keeper.meet
         self._admission = None if audits is None else audits.admission()
-        self.routes = self._routes(meter, popularity, collector)
+        offline = None if audits is None else OfflineSegments(store, audits.ledger)
+        self.routes = self._routes(meter, popularity, collector, offline)
         self.routes.serve_blocks(*(source.block for source in (None if origin is None else origin.origin, self.edge) if source))
         if self.edge is not None:
             self.routes.count_contents(self.edge.popularity.served_bytes)
@@ -194,7 +196,9 @@ class Assembly:
             losses,
             self._tiering(repair, collector, popularity),
             None if audits is None or collector is None else audits.sealing(store, collector, context.repairs.others_wait),
-            Folds(store, None if losses is None else losses.damaged, self._committee.includes) if context.stores else None,
+            Folds(store, None if losses is None else losses.damaged, self._committee.includes, offline)
+            if context.stores
+            else None,
             StoreKeeper(
                 store,
                 pace,
@@ -345,6 +349,7 @@ class Assembly:
         meter: PaidMeter | None,
         popularity: PopularityCounter | None,
         collector: GarbageCollector | None,
+        offline: OfflineSegments | None,
     ) -> NodeRoutes:
         context, service = self._context, self._service
         faces = RouteHooks(
@@ -362,6 +367,7 @@ class Assembly:
             None if self._manifests is None else self._manifests.packed,
             None if collector is None else collector.room_maker,
             self._keeper.meet,
+            offline,
         )
         return NodeRoutes(service, context.pool, self._quota, faces)
 

@@ -20,7 +20,7 @@ from typing import Final, Protocol
 from dds.client.discovery.queries import are_proven, leaves_of
 from dds.client.discovery.segments import open_segment
 from dds.ledger.facts import Found, target_at, was_audited
-from dds.ledger.records import EPOCHS, NODES, NUMBERS, REFUSALS, STANDINGS, EpochRecord, number_key
+from dds.ledger.records import EPOCHS, NODES, NUMBERS, REFUSALS, SEGMENTS, STANDINGS, EpochRecord, number_key
 from dds.ledger_client.epoch_worker import EpochWorker
 from dds.ledger_client.watch import EpochClock, LedgerPort, look_up
 from dds.node.part import Part
@@ -31,6 +31,7 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.units import LEAF_BYTES
 from dds.proofs.challenge import SegmentFacts, Target
 from dds.protocol.probing import READS_MAX, Outcome, Read, Suspects, is_refusing
+from dds.protocol.replacement import paying
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.runtime.tasks import cancel_all
@@ -42,6 +43,7 @@ from dds.wire.ledger import REFUSING_MAX, ReportRefusals
 from dds.wire.segment import FRAGMENT_RECORD_BYTES, FragmentRecord
 
 LEAVES_MAX: Final = 8  # per read
+ATTEMPTS_MAX: Final = 16  # of a probe, including the reads that hit removed data
 REQUEST_S_MAX: Final = 30.0
 RECORD_BYTES_PER_S_MIN: Final = 1024  # an encoding record may be larger than the leaves, and gets more time
 PROBES_AT_ONCE: Final = 16
@@ -141,12 +143,16 @@ class Prober(Part):
     async def probe(self, number: int) -> bool:
         """Return whether the node refuses readers. Never raises."""
         reads: list[Read] = []
-        while len(reads) < READS_MAX and all(each.outcome in (Outcome.FAILED, Outcome.DENIED) for each in reads):
-            reads.append(await self._read(number))
-            self._reads.add(1, reads[-1].outcome.value)
+        for _ in range(ATTEMPTS_MAX):
+            if (read := await self._read(number)) is not None:
+                reads.append(read)
+                self._reads.add(1, read.outcome.value)
+                if len(reads) == READS_MAX or read.outcome not in (Outcome.FAILED, Outcome.DENIED):
+                    break
         return is_refusing(reads)
 
-    async def _read(self, number: int) -> Read:
+    async def _read(self, number: int) -> Read | None:
+        """Returns None if the node withholds a segment that nobody pays for: its owner may have taken it offline."""
         try:
             (entry,) = await self._ledger.find_many([(NODES, number_key(number))])
             if entry is None:  # the ledger was restored to before it joined
@@ -166,9 +172,18 @@ class Prober(Part):
         except (DDSError, TimeoutError) as error:
             if await self._is_excused(number, error):
                 return Read(Outcome.UNKNOWN)
-            event(_log, logging.INFO, "a probe failed", node=id_text(node), why=str(error) or "too slow")
             is_denied = isinstance(error, PeerRefused) and error.status == DENIED_STATUS
+            if is_denied and found and not await self._is_paid(found[0].segment_id):
+                return None
+            event(_log, logging.INFO, "a probe failed", node=id_text(node), why=str(error) or "too slow")
             return Read(Outcome.DENIED, found[0].segment_id) if is_denied and found else Read(Outcome.FAILED)
+
+    async def _is_paid(self, segment_id: bytes) -> bool:
+        try:
+            (entry,) = await self._ledger.find_many([(SEGMENTS, segment_id)])
+        except DDSError:
+            return False
+        return bool(paying(entry))
 
     async def _is_excused(self, number: int, error: Exception) -> bool:
         """Whether a failure says nothing against the node. A node declares its traffic cap by pausing its intake."""

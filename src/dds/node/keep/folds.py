@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 from weakref import WeakValueDictionary
 
+from dds.node.keep.offline_segments import OfflineSegments
 from dds.node.keep.service import own_encoding
 from dds.node.keep.upkeep import Damaged
 from dds.node.part import Part
@@ -38,9 +39,14 @@ class Folds(Part):
     serves_requests = True
 
     def __init__(
-        self, store: FragmentStore, damaged: Damaged | None = None, is_witness: Callable[[NodeID], bool] = lambda node: False
+        self,
+        store: FragmentStore,
+        damaged: Damaged | None = None,
+        is_witness: Callable[[NodeID], bool] = lambda node: False,
+        offline: OfflineSegments | None = None,
     ) -> None:
         self._store, self._damaged, self._is_witness = store, damaged, is_witness
+        self._offline = offline
         self._anyone, self._witnesses = _Queue(), _Queue()
 
     def routes(self) -> Sequence[Route]:
@@ -54,6 +60,8 @@ class Folds(Part):
     async def _answer(self, request: Request, asked: FoldRequest) -> FoldReply:
         peer = request.peer
         assert peer is not None  # the route requires it
+        if self._offline is not None and not self._is_witness(peer):  # folds are linear, so enough of them give the data
+            await self._offline.check(SegmentID(asked.segment_id), peer)
         if self._is_witness(peer):
             queue, count, most = self._witnesses, list(self._witnesses.waiting.values()).count(peer), SEGMENTS_MAX
         else:

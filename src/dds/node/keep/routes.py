@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from concurrent.futures import Executor
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -21,6 +21,7 @@ from functools import partial
 from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
 from dds.node.keep.admission import TICKET_BYTES_MAX, Admission, is_for_repair
+from dds.node.keep.offline_segments import OfflineSegments, offline_error
 from dds.node.keep.receiving import receive_fragment, receive_frames
 from dds.node.keep.service import CommitResult, NodeService, check_read_request
 from dds.node.keep.staging import Staged, StagingQuota
@@ -53,6 +54,7 @@ from dds.wire.api import (
     CommitAnswer,
     CommitReply,
     CommitRequest,
+    ContentReply,
     HoldingReply,
     HoldingRequest,
     LeavesReply,
@@ -116,6 +118,7 @@ class RouteHooks:
     packed: Callable[[SegmentID], None] | None = None  # instead of `published`, for a pack from its own publisher
     room_maker: RoomMaker | None = None  # on a paid node
     meet: Callable[[list[bytes]], Awaitable[None]] | None = None  # before manifests are ranked; may query the ledger
+    offline: OfflineSegments | None = None  # on a paid node
 
 
 @dataclass(frozen=True, slots=True)
@@ -389,7 +392,10 @@ class NodeRoutes:
 
     async def _get_content(self, request: Request) -> Response:
         probes = is_probe(request.query_string)
-        reply = await self._run(self._service.probe if probes else self._service.content, parse_cid(request.params["cid"]))
+        read = partial(self._service.probe if probes else self._service.content, parse_cid(request.params["cid"]))
+        reply, withheld = await self._read_data(request, read, lambda reply: (each.root for each in reply.inline))
+        if withheld:  # anybody can send a manifest that names the segment
+            reply = ContentReply(reply.manifests, reply.encodings, [each for each in reply.inline if each.root not in withheld])
         for fragment in reply.inline:
             self._count(request, FragmentRoot(fragment.root), len(fragment.data) // (PROBED_HOLDERS if probes else 1))
         return message_response(reply)
@@ -410,7 +416,9 @@ class NodeRoutes:
     async def _get_fragment(self, request: Request) -> Response:
         root = FragmentRoot(parse_hex(request.params["root"], ID_BYTES, "fragment root"))
         # Size and bytes in one call to the pool, since for a small fragment the calls are most of the cost.
-        size, body = await self._run(self._service.read_asked, root, partial(requested_span, request.headers))
+        size, body = await self._read_one(
+            request, root, partial(self._service.read_asked, root, partial(requested_span, request.headers))
+        )
         self._count(request, root, len(body))
 
         async def read(_start: int, _stop: int) -> bytes:
@@ -423,7 +431,9 @@ class NodeRoutes:
 
     async def _read(self, request: Request) -> Response:
         message = decode(request.body, ReadRequest, max_bytes=READ_REQUEST_BYTES_MAX)
-        frames = await self._run(self._service.read_many, message)
+        roots = [item.root for item in message.items]
+        frames, withheld = await self._read_data(request, partial(self._service.read_many, message), lambda _: roots)
+        frames = [None if root in withheld else frame for root, frame in zip(roots, frames, strict=True)]
         sent = []
         for item, frame in zip(message.items, frames, strict=True):
             size_bytes = 0 if frame is None else len(frame)
@@ -431,8 +441,23 @@ class NodeRoutes:
             sent.append(Sent(item.root, item.offset, item.offset + size_bytes))
         return _DataResponse(200, Parts(frames_head(frames), *(frame for frame in frames if frame is not None)), sent=sent)
 
-    async def _leaves(self, _request: Request, message: LeavesRequest) -> LeavesReply:
-        return await self._run(self._service.leaves, message)
+    async def _leaves(self, request: Request, message: LeavesRequest) -> LeavesReply:
+        return await self._read_one(request, message.root, partial(self._service.leaves, message))
+
+    async def _read_one(self, request: Request, root: bytes, read: Callable[[], T]) -> T:
+        result, withheld = await self._read_data(request, read, lambda _: [root])
+        if withheld:
+            raise offline_error()
+        return result
+
+    async def _read_data(
+        self, request: Request, read: Callable[[], T], roots_of: Callable[[T], Iterable[bytes]]
+    ) -> tuple[T, set[bytes]]:
+        """Run `read`, and find which of its fragments this reader must not get. That takes no further call to the pool."""
+        if (offline := self._faces.offline) is None:
+            return await self._run(read), set()
+        result, suspects = await self._run(lambda: (result := read(), offline.suspects(roots_of(result))))
+        return result, await offline.withheld(suspects, request.peer)
 
     async def _popularity(self, _request: Request, message: PopularityRequest) -> PopularityReply:
         content_bytes = self._content_bytes(message.contents)
