@@ -15,6 +15,7 @@ from dds.node.audit.committee import Committee
 from dds.node.context import NodeContext
 from dds.node.keep.erased_pointers import ErasedPointers
 from dds.node.keep.folds import Folds
+from dds.node.keep.labels import is_record_id
 from dds.node.keep.manifest_keeper import ManifestKeeper
 from dds.node.keep.offline_segments import OfflineSegments
 from dds.node.keep.routes import NodeRoutes, RouteHooks
@@ -280,6 +281,7 @@ class Assembly:
         def posted(content: CID) -> None:
             if self._lists is not None:
                 self._lists.logged(content)
+            self._list_records([content])
 
         return LogKeeper(context.logs, context.store, self._service, context.config.network, self._heads.client, ledger, posted)
 
@@ -364,7 +366,7 @@ class Assembly:
             popularity,
             None if collector is None else collector.committed,
             self._keeper.make_room,
-            None if self._manifests is None else self._manifests.packed,
+            None if self._manifests is None else self._packed,
             None if collector is None else collector.room_maker,
             self._keeper.meet,
             offline,
@@ -402,6 +404,17 @@ class Assembly:
             self._lists.annotated(annotation)
         elif list_now:
             self._lists.changed(content_key(manifest.content), turn)
+
+    def _packed(self, pack: Manifest) -> None:
+        if self._manifests is not None:
+            self._manifests.packed(pack.body.segments[0].segment_id)
+        self._list_records(member_contents(pack))
+
+    def _list_records(self, contents: Sequence[CID]) -> None:
+        """All records of a name have one hint, which an older record's may replace. So theirs must not be the only way."""
+        if self._lists is not None:
+            for content in filter(is_record_id, contents):
+                self._lists.changed(content_key(content))
 
     def _list_share(self, segment_id: SegmentID) -> None:
         if self._lists is not None:

@@ -1,6 +1,7 @@
 """Decides which nodes to ask for an object's manifests, and when. resolver.py checks the replies.
 
-Remembered holders come first, then those that the provider index names. The DHT and asking known nodes are fallbacks.
+Remembered holders come first, then those that the provider index names. The DHT and asking known nodes are fallbacks,
+and for the home's own objects the holders on the ledger.
 
 A full reply may be large, so full requests go out one at a time, and one more after each wait without progress. Over a distant
 link the nodes of the fallbacks are probed in parallel: a probe's reply is small, yet holds a whole post.
@@ -16,6 +17,7 @@ from itertools import islice
 from typing import Final
 
 from dds.client.discovery.connections import SMALL_NETWORK_NODES_MAX
+from dds.client.discovery.holders import registered_holders
 from dds.client.discovery.network import ContentProviders, Network
 from dds.client.discovery.upkeep import marked
 from dds.primitives.cid import CID, cid_text
@@ -56,6 +58,7 @@ class ManifestSearch:
         self._probes: dict[asyncio.Task[ContentReply], NodeID] = {}
         self._confirmed: list[NodeID] = []  # probed nodes whose manifests did not fit in the reply
         self._stalls = 0
+        self._has_asked_ledger = False
 
     @property
     def asked(self) -> set[NodeID]:
@@ -86,6 +89,8 @@ class ManifestSearch:
                     self._lookup, self._look_up_at = self._look_up(), self._now()
                     continue
                 if is_idle and self._is_looked_up():
+                    if await self._add_registered_holders():
+                        continue
                     return
                 await self._wait()
                 for task in running:
@@ -98,6 +103,16 @@ class ManifestSearch:
                 self._advancing.cancel()
             for task in self._probes:
                 self._network.connections.detach(task)
+
+    async def _add_registered_holders(self) -> bool:
+        """The last resort, which needs no index node. The holders of the first and the last segment keep the manifest."""
+        if self._has_asked_ledger or self._network.is_small or Presence.PRESENT in self.answers.values():
+            return False
+        self._has_asked_ledger = True
+        segments = await asyncio.to_thread(self._network.listed_segments, self._content)
+        for segment in dict.fromkeys([*segments[:1], *segments[-1:]]):
+            self._hints = [*self._hints, *(node for _, node in await registered_holders(self._network, segment))]
+        return bool(segments)
 
     def _is_looked_up(self) -> bool:
         return self._lookup is not None and self._lookup.done() and self._index.is_over

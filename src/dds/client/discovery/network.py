@@ -132,6 +132,7 @@ class Network:
         """
         self.key, self.name, self.client = key, config.network, client
         self.ranking = NodeRanking(self.is_near)
+        self.listed_segments: Callable[[CID], Sequence[SegmentID]] = lambda content: ()  # by the home's catalog; blocks
         self.speeds = SpeedMeter()  # only a node's prober adds nodes to it
         self.source_loads = SourceLoads(NodeID(key.public))
         self.turns = Turns()  # of the holders that forward our uploads

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from typing import Final
 
 from dds.node.keep.service import NodeService
+from dds.primitives.cid import CID, digest_of
 from dds.primitives.errors import ContentRefused, FormatError
 from dds.primitives.hashing import sha256
 from dds.storage.fragments.fragment_store import FragmentStore
@@ -13,7 +15,24 @@ from dds.storage.fragments.pack_members import highest_between
 from dds.storage.fragments.reader import MANIFESTS_READ_MAX
 from dds.storage.node_state.log_store import LogStore
 from dds.transport.routes import Request, Response, Route, message_response
-from dds.wire.labels import IDS_PER_REPLY_MAX, LABEL_BYTES, LABELS_PATH, REPLY_BYTES_MAX, Label, LabelReply, id_range
+from dds.wire.labels import (
+    IDS_PER_REPLY_MAX,
+    LABEL_BYTES,
+    LABELS_PATH,
+    RANK_BYTES,
+    REPLY_BYTES_MAX,
+    Label,
+    LabelReply,
+    id_range,
+)
+
+ZERO_BYTES: Final = 2  # with which the sequence of a record begins
+
+
+def is_record_id(content: CID) -> bool:
+    """Whether this is the ID of a name's record with a sequence below 2^48. One ContentID in 65,536 looks like one too."""
+    rank = digest_of(content)[LABEL_BYTES : LABEL_BYTES + RANK_BYTES]
+    return not any(rank[:ZERO_BYTES]) and any(rank)
 
 
 def label_route(store: FragmentStore, logs: LogStore, service: NodeService) -> Route:

@@ -115,7 +115,7 @@ class RouteHooks:
         None  # on a paid node, called after a commit under a reservation; blocks
     )
     make_room: Callable[[Manifest], Awaitable[bool]] | None = None  # for a rejected manifest; may query the ledger
-    packed: Callable[[SegmentID], None] | None = None  # instead of `published`, for a pack from its own publisher
+    packed: Callable[[Manifest], None] | None = None  # instead of `published`, for a pack from its own publisher
     room_maker: RoomMaker | None = None  # on a paid node
     meet: Callable[[list[bytes]], Awaitable[None]] | None = None  # before manifests are ranked; may query the ledger
     offline: OfflineSegments | None = None  # on a paid node
@@ -383,7 +383,7 @@ class NodeRoutes:
         if not kept and self._faces.make_room is not None and await self._faces.make_room(manifest):
             _, kept = await self._run(self._service.keep_manifest, message.manifest)
         if kept and manifest.members and request.peer == bytes(manifest.publisher) and self._faces.packed is not None:
-            self._faces.packed(manifest.body.segments[0].segment_id)
+            self._faces.packed(manifest)
         elif kept:
             self._faces.published(manifest)
         return ManifestReply(kept)
