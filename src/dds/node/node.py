@@ -69,7 +69,7 @@ from dds.storage.node_state.log_store import LogStore
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.client import PeerClient
 from dds.transport.dht import DHTNode
-from dds.transport.limits import ServerLimits
+from dds.transport.limits import ClientLimits, ServerLimits
 from dds.transport.routes import Request, Response, Route, refusal
 from dds.transport.server import PeerServer
 from dds.wire.discovery import RECORD_VERSION, NodeRecord, format_address
@@ -248,7 +248,10 @@ class Node:
         self.dht = DHTNode(config.network, is_reachable=not STORAGE_ROLES.isdisjoint(config.roles))
         distance = self._distance_s if config.simulated_rtt_ms else None
         purse = make_purse(config, files, key)
-        self._client = PeerClient(key, network=config.network, bandwidth=bandwidth, distance=distance, payer=purse)
+        dialling = ClientLimits(punches=config.nat != "off")
+        self._client = PeerClient(
+            key, network=config.network, limits=dialling, bandwidth=bandwidth, distance=distance, payer=purse
+        )
         self.peers = self._peer_host(seed)
         self._reach = NodeReach(config, files.config_file, self.peers.table, self._ports, self._addresses_changed)
         repairs = Repairs(store, pool, self._requests_now, wall_clock_ms)

@@ -132,8 +132,9 @@ class PeerClient:
         self.link = Link(self._presence, self._connect, lambda: self._lines.close_idle())
 
     async def __aenter__(self) -> Self:
+        puncher = self._puncher if self._limits.punches else None
         self._lines = ConnectionPool(
-            Dialler(client_context(self._key), self._book, self._limits, self._distance, self._puncher).dial, self._limits
+            Dialler(client_context(self._key), self._book, self._limits, self._distance, puncher).dial, self._limits
         )
         self._turns = asyncio.Semaphore(self._limits.connections_max)
         return self

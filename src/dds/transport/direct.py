@@ -20,8 +20,10 @@ from typing import TYPE_CHECKING, Any, Final
 from dds.primitives.errors import ConfigError
 from dds.primitives.units import KIB
 from dds.transport import iroh_link
+from dds.transport.interfaces import is_local
 from dds.transport.iroh_link import STREAMS_PER_CONNECTION_MAX, Adopt
 from dds.transport.tcp_info import TcpInfo
+from dds.transport.unmapping import unmap_udp
 from dds.wire.discovery import parse_address
 
 if TYPE_CHECKING:
@@ -104,10 +106,13 @@ class Endpoint:
         self._accepting.cancel()
         await asyncio.gather(self._accepting, return_exceptions=True)
         await self._handshakes.cancel()
+        mapped = [port for host, port in map(parse_address, self.addresses) if ":" not in host and not is_local(host)]
         with suppress(TimeoutError):
             async with asyncio.timeout(CLOSE_S):
                 await self._endpoint.close()
         del self._endpoint, self._accepting  # iroh keeps its sockets until the last reference is gone
+        for port in mapped:
+            await unmap_udp(self.ports[4], port)
 
     async def meet(self, key: bytes, addresses: Sequence[str], met: Met) -> None:
         """Dial the endpoint `key` and accept its call, for MEETING_S. `met` gets at most one connection of each direction:

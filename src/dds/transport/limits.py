@@ -54,6 +54,7 @@ class ClientLimits:
     peers_max: int = 16_384  # address book and counters; the peer learned first is forgotten first
     addresses_per_peer_max: int = 8
     through_relays: bool = True  # False: a peer counts as reached only at an address of its own
+    punches: bool = True  # False: large transfers use the relay too, so iroh never asks the router for a port
 
 
 @dataclass(slots=True)

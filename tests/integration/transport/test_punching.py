@@ -21,10 +21,11 @@ from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB, MIB
 from dds.runtime.tasks import cancel_all
-from dds.transport import direct, punching
+from dds.transport import direct, punching, unmapping
 from dds.transport.client import PROBE_PATH, PeerClient
 from dds.transport.flow import Flow
 from dds.transport.iroh_link import STREAMS_PER_CONNECTION_MAX
+from dds.transport.limits import ClientLimits
 from dds.transport.routes import Request, Response, Route
 from dds.transport.server import PeerServer
 from dds.transport.splicing import splice
@@ -165,6 +166,43 @@ async def test_small_requests_use_the_relay_and_never_load_iroh() -> None:
         await scene.download(32 * KIB)
         assert scene.was_relayed and not scene.introductions
         assert "iroh" not in sys.modules
+
+
+@isolated
+async def test_a_client_that_may_not_punch_never_loads_iroh() -> None:
+    async with scene_at() as scene, PeerClient(None, network=NETWORK, limits=ClientLimits(punches=False)) as client:
+        client.learn(NODE, scene.client.known(NODE))
+        scene.client = client
+        await scene.download()
+        await scene.download()
+        assert scene.was_relayed and "iroh" not in sys.modules
+
+
+@isolated
+async def test_a_closing_endpoint_removes_the_mapping_that_iroh_has_made() -> None:
+    service, requests = "urn:schemas-upnp-org:service:WANIPConnection:1", []
+
+    async def route(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        requests.append(await reader.readuntil(b"\r\n\r\n"))
+        if requests[-1].startswith(b"POST"):
+            requests[-1] += await reader.readuntil(b"</s:Envelope>")
+        writer.write(f"HTTP/1.0 200 OK\r\n\r\n<service>{service}<controlURL>/control</controlURL>".encode())
+        writer.close()
+
+    async with await asyncio.start_server(route, "127.0.0.1") as router:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ssdp:
+            ssdp.bind(("127.0.0.1", 0))
+            ssdp.settimeout(HANG_S)
+            vars(unmapping).update(SSDP_ADDRESS=ssdp.getsockname(), TIMEOUT_S=HANG_S)
+            direct.Endpoint.addresses = [f"{PUBLIC_IP}:4000", "198.51.100.7:5000"]
+            closing = asyncio.create_task((await direct.Endpoint.open()).close())
+            _, searcher = await asyncio.to_thread(ssdp.recvfrom, KIB)
+            ssdp.sendto(
+                b"HTTP/1.1 200 OK\r\nLocation: http://router:%d/\r\n\r\n" % router.sockets[0].getsockname()[1], searcher
+            )
+            await closing
+    _, deletion = requests
+    assert deletion.startswith(b"POST /control") and b"<NewExternalPort>5000<" in deletion
 
 
 @isolated

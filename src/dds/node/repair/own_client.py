@@ -26,6 +26,7 @@ from dds.transport.bandwidth import Bandwidth
 from dds.transport.client import PeerClient
 from dds.transport.dht import DHTNode
 from dds.transport.dialling import Distance
+from dds.transport.limits import ClientLimits
 from dds.wire.segment import FragmentRecord
 
 
@@ -74,7 +75,10 @@ class OwnClient:
         async with self._opening:
             if self._network is None:
                 node, config = self._parts, self._parts.config
-                client = PeerClient(node.key, network=config.network, bandwidth=node.bandwidth, distance=node.distance)
+                limits = ClientLimits(punches=config.nat != "off")
+                client = PeerClient(
+                    node.key, network=config.network, limits=limits, bandwidth=node.bandwidth, distance=node.distance
+                )
                 await self._stack.enter_async_context(client)
                 known = ClientConfig(config.network, region=config.region, simulated_rtt_ms=config.simulated_rtt_ms)
                 self._network = Network(node.key, known, client, node.dht)
