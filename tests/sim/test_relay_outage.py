@@ -1,16 +1,18 @@
 """The only relay of a young network is down, so its witnesses reach nobody. The real programs, in virtual time."""
 
 import asyncio
+from unittest.mock import patch
 
 import pytest
 
+from dds.node.peers.relay import Relay
 from tests.sim.test_relayed_nodes import MINUTE_S, assert_whole, standings, stored, village
 from tests.support.virtual_time import play
 
 
-async def network_with_one_relay(w):
-    home = await village(w, 7)
-    for node in w.nodes[1:]:
+async def relayed_network(w, nodes=7, relays=1):
+    home = await village(w, nodes)
+    for node in w.nodes[relays:]:
         await w.put_behind_nat(node, is_forwarded=False)
     await asyncio.sleep(10 * MINUTE_S)
     content = await stored(w, home)
@@ -19,7 +21,7 @@ async def network_with_one_relay(w):
 
 
 async def the_only_relay_is_down(w):
-    content = await network_with_one_relay(w)
+    content = await relayed_network(w)
     await w.nodes[0].daemon.stop()
     await w.pass_epochs(8)
     during = await standings(w)
@@ -33,6 +35,23 @@ async def the_only_relay_is_down(w):
 
 def test_no_node_is_penalized_by_witnesses_that_reach_nobody(tmp_path):
     play(the_only_relay_is_down, tmp_path)
+
+
+async def both_relays_are_out_of_traffic(w):
+    await relayed_network(w, 5, relays=2)
+    with patch.object(Relay, "has_traffic_left", lambda self: False):
+        await asyncio.sleep(2 * MINUTE_S)
+        await w.pass_epochs(5)
+        during = await standings(w)
+        assert not any(each.missed_in_row or each.unreadable or each.refusing_ppm for each in during), during
+        w.power_off(w.nodes[4])
+        await w.pass_epochs(4, awake_s=100)  # for three reads that time out
+        after = await standings(w)
+        assert [bool(each.missed_in_row) for each in after] == [False, False, False, False, True], after
+
+
+def test_only_a_node_that_is_off_is_penalized_while_no_relay_has_traffic_left(tmp_path):
+    play(both_relays_are_out_of_traffic, tmp_path)
 
 
 async def all_open_nodes_move(w, count):

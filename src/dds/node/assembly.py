@@ -180,7 +180,7 @@ class Assembly:
             edge,
             dialback,
             audits,
-            None if audits is None else audits.probing(reach, config.probe_period_s),
+            None if audits is None else audits.probing(reach, config.probe_period_s, self._is_relay_lacking),
             None if audits is None else audits.locating(context.files.root, partial(self._called_from, reach)),
             make_asking(context, audits),
             make_naming(context, audits),
@@ -232,9 +232,11 @@ class Assembly:
         self.pathfinder = Pathfinder(context, reach, lambda: self.server)
         dialback.before_self_test = self.pathfinder.settle
         self.monitor.watch_reach(self.pathfinder)
-        punching = PunchHost(lambda: reach.line, lambda *caller: self.server.adopt(*caller))
+        ways: list[Part] = [self.pathfinder]
+        if context.config.nat != "off":  # iroh asks the router for a port
+            ways.append(PunchHost(lambda: reach.line, lambda *caller: self.server.adopt(*caller)))
         if audits is None or not context.config.offer_relay:
-            return [self.pathfinder, punching]
+            return ways
         from dds.node.peers.registrations import Registrations
         from dds.node.peers.relay import Relay, RelayParts
         from dds.node.reads.repairs import LedgerHolders
@@ -245,7 +247,11 @@ class Assembly:
 
         registered, can_spare = Registrations(ledger, context.files.root), self.monitor.traffic.can_spare
         parts = RelayParts(lambda: self.server, context.bandwidth, registered.includes, can_spare, reach.as_others_see)
-        return [self.pathfinder, punching, Relay(parts)]
+        self.pathfinder.own_relay = relay = Relay(parts)
+        return [*ways, relay]
+
+    async def _is_relay_lacking(self, node: NodeID) -> bool:
+        return self.pathfinder is not None and await self.pathfinder.is_relay_lacking(node)
 
     def _called_from(self, reach: NodeReach, node: NodeID) -> list[str] | None:
         """A witness may be unable to dial its own line, so it takes the members' word for where that is."""

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from math import inf
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from cachetools import FIFOCache
 
@@ -22,7 +22,7 @@ from dds.node.part import Part
 from dds.node.peers.attachment import Attachment
 from dds.node.peers.dialback import ask_dialback
 from dds.node.peers.reach import NodeReach
-from dds.primitives.errors import PeerRefused, RemoteError
+from dds.primitives.errors import LimitError, PeerRefused, RemoteError
 from dds.primitives.ids import NodeID, id_text
 from dds.protocol.addresses import Address, is_loopback, parse_ip
 from dds.protocol.dialback import NOT_TRIED
@@ -44,7 +44,10 @@ from dds.transport.client import PeerClient
 from dds.transport.limits import ClientLimits
 from dds.transport.server import PeerServer
 from dds.wire.discovery import NODE_LIFETIME_MS, NODE_PATH, SIGNED_RECORD_BYTES_MAX, format_address
-from dds.wire.relay import UNREGISTERED
+from dds.wire.relay import RELAY_PATH, REPLY_BYTES_MAX, UNREGISTERED, RelayReply, RelayRequest
+
+if TYPE_CHECKING:
+    from dds.node.peers.relay import Relay
 
 SURVEY_GAP_S: Final = 15.0  # between surveys, which observers limit
 SURVEY_AGAIN_S: Final = 3600.0  # while a port is closed, in case it was opened
@@ -54,8 +57,10 @@ CUT_OFF_RETRY_S_MAX: Final = 15.0  # while it has no relay at all
 ASK_TIMEOUT_S: Final = 5.0
 MAPPING_WAIT_S: Final = 15.0  # of a self-test, for the router
 MEMBERS_TRIED_MAX: Final = 8  # in one search for observers or relays
+ASKED_MEMBERS_MAX: Final = 32  # whether they would relay; among more, one is assumed to
 HOSTS_REMEMBERED_MAX: Final = 64
 SHUNNED_MAX: Final = 64
+OFFERS_KEPT_S: Final = 300.0  # members' answers to whether they would relay
 _DIRECT: Final = ClientLimits(through_relays=False)
 
 _log: Final = logging.getLogger("dds.nat")
@@ -92,6 +97,9 @@ class Pathfinder(Part):
         self._working = asyncio.Lock()
         self._stack = AsyncExitStack()
         self._polls: PeerClient | None = None
+        self.own_relay: Relay | None = None
+        self._offers: dict[NodeID, bool | None] = {}  # see `_offer_of`
+        self._offers_until_s = -inf
         node.client.on_seen = self._seen
         reach.on_new_address = self.doubt
 
@@ -308,6 +316,38 @@ class Pathfinder(Part):
                 is_offered |= await self._attach(member, missing)
         self._is_offered = is_offered
         self._reach.use_relays({relay: link.by_family for relay, link in self._links.items()}, missing)
+
+    async def is_relay_lacking(self, node: NodeID) -> bool:
+        """Whether no member would relay for another node now, and one that might is down or out of traffic.
+
+        The node's own word plays no part, so it cannot excuse itself while any member relays.
+        """
+        own = None if self.own_relay is None or self._missing() else self.own_relay.has_traffic_left()
+        members = [each for each in dialable_members(self._node.peers.table) if each.node_id != node]
+        if self._links or own or len(members) > ASKED_MEMBERS_MAX:
+            return False
+        if (now_s := asyncio.get_running_loop().time()) >= self._offers_until_s:
+            self._offers, self._offers_until_s = {}, now_s + OFFERS_KEPT_S
+        known = self._offers
+        unasked = [each for each in members if each.node_id not in known]
+        known |= zip((each.node_id for each in unasked), await asyncio.gather(*map(self._offer_of, unasked)), strict=True)
+        offers = {own, *(known[each.node_id] for each in members)}
+        return False in offers and True not in offers
+
+    async def _offer_of(self, member: Member) -> bool | None:
+        """True: it would relay. False: it is down, full or out of traffic. None: it does not offer to."""
+        node = self._node
+        async with PeerClient(node.key, network=node.config.network, limits=_DIRECT, bandwidth=node.bandwidth) as client:
+            client.learn(member.node_id, list(member.addresses))
+            try:
+                await client.call(
+                    member.node_id, RELAY_PATH, RelayRequest(0), RelayReply, max_bytes=REPLY_BYTES_MAX, timeout_s=ASK_TIMEOUT_S
+                )
+            except PeerRefused as refusal:
+                return False if refusal.remote_code == LimitError.code else None
+            except RemoteError:
+                return False
+        return True
 
     def _shunned_rank(self, member: Member) -> int:
         return self._shunned.index(member.node_id) if member.node_id in self._shunned else -1

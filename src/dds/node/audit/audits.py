@@ -18,7 +18,7 @@ from dds.node.audit.auditor import Auditor
 from dds.node.audit.heartbeat import HeartbeatSender
 from dds.node.audit.locating import CalledFrom, Locator
 from dds.node.audit.possession import Possession
-from dds.node.audit.probing import Prober, Reach
+from dds.node.audit.probing import Prober, Reach, RelayCheck
 from dds.node.audit.recheck import Rechecker
 from dds.node.audit.rooms import RoomAudits
 from dds.node.audit.sealer import Sealer
@@ -99,12 +99,12 @@ class NodeAudits(Part):
         sealer.follow(let_go)
         return sealer
 
-    def probing(self, reach: Reach, period_s: int) -> Prober | None:
+    def probing(self, reach: Reach, period_s: int, is_relay_lacking: RelayCheck) -> Prober | None:
         """Return the prober, or None unless the node is a witness."""
         p = self._parts
         if self.witness is None:
             return None
-        prober = Prober(p.key, p.network, p.ledger, reach, period_s, p.metrics, p.learn)
+        prober = Prober(p.key, p.network, p.ledger, reach, period_s, p.metrics, p.learn, is_relay_lacking)
         p.client.watch_unreachable(prober.doubt, owner=prober)
         return prober
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
@@ -20,12 +20,12 @@ from typing import Final, Protocol
 from dds.client.discovery.queries import are_proven, leaves_of
 from dds.client.discovery.segments import open_segment
 from dds.ledger.facts import Found, target_at, was_audited
-from dds.ledger.records import EPOCHS, NODES, NUMBERS, REFUSALS, SEGMENTS, STANDINGS, EpochRecord, number_key
+from dds.ledger.records import CHAIN, EPOCHS, NODES, NUMBERS, REFUSALS, SEGMENTS, STANDINGS, EpochRecord, number_key
 from dds.ledger_client.epoch_worker import EpochWorker
 from dds.ledger_client.watch import EpochClock, LedgerPort, look_up
 from dds.node.part import Part
 from dds.node.peers.address_lookup import Learn, locate
-from dds.primitives.errors import DDSError, LocalError, PeerRefused, PeerUnreachable, UnavailableError
+from dds.primitives.errors import DDSError, LocalError, PeerRefused, PeerTimeout, PeerUnreachable, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import LEAF_BYTES
@@ -48,6 +48,7 @@ REQUEST_S_MAX: Final = 30.0
 RECORD_BYTES_PER_S_MIN: Final = 1024  # an encoding record may be larger than the leaves, and gets more time
 PROBES_AT_ONCE: Final = 16
 SPREAD_PART: Final = 0.6  # of the epoch; probes start within it
+VOTED_PART: Final = 0.5  # by then the witnesses have reported on the last epoch
 REPORT_PART: Final = 0.8
 LATE_PART: Final = 0.15  # of the epoch; how much longer a report waits for probes that are still running
 WARM_UP_PART: Final = 24  # the first 1/N of a period, in which a witness still learns addresses
@@ -55,6 +56,8 @@ DENIED_STATUS: Final = 451
 CAPPED_STATUS: Final = 503
 
 _log: Final = logging.getLogger("dds.probes")
+
+RelayCheck = Callable[[NodeID], Awaitable[bool]]  # as `Pathfinder.is_relay_lacking`
 
 
 class Reach(Protocol):
@@ -73,7 +76,9 @@ class Prober(Part):
         period_s: int,
         metrics: Registry,
         learn: Learn = lambda node: None,
+        is_relay_lacking: RelayCheck | None = None,
     ) -> None:
+        self._is_relay_lacking = is_relay_lacking
         self._key, self._network, self._ledger, self._reach, self._period_s = key, network, ledger, reach, period_s
         self._clock, self._suspects, self._learn = EpochClock(ledger), Suspects(), learn
         self._probes: dict[int, asyncio.Task[None]] = {}
@@ -170,13 +175,26 @@ class Prober(Part):
         try:
             return Read(await (self._greet(node, clients[0]) if found is None else self._read_target(node, *found, clients)))
         except (DDSError, TimeoutError) as error:
-            if await self._is_excused(number, error):
+            if await self._is_excused(number, error) or await self._lacks_relay(number, node, error):
                 return Read(Outcome.UNKNOWN)
             is_denied = isinstance(error, PeerRefused) and error.status == DENIED_STATUS
             if is_denied and found and not await self._is_paid(found[0].segment_id):
                 return None
             event(_log, logging.INFO, "a probe failed", node=id_text(node), why=str(error) or "too slow")
             return Read(Outcome.DENIED, found[0].segment_id) if is_denied and found else Read(Outcome.FAILED)
+
+    async def _lacks_relay(self, number: int, node: NodeID, error: Exception) -> bool:
+        """Whether the node cannot be dialled while no member would relay for it, yet has proven its data in the last epoch."""
+        is_silent = isinstance(error, PeerUnreachable | PeerTimeout | TimeoutError)
+        if not is_silent or self._is_relay_lacking is None or not await self._is_relay_lacking(node):
+            return False
+        try:
+            (chain,) = await self._ledger.find_many([(CHAIN, b"")])
+            await self._clock.until(chain.epoch, VOTED_PART)
+            (record,) = await self._ledger.find_many([(EPOCHS, number_key(max(0, chain.epoch - 1)))])
+        except DDSError:
+            return True
+        return record is not None and any(record.passes[number : number + 1])
 
     async def _is_paid(self, segment_id: bytes) -> bool:
         try:

@@ -87,6 +87,9 @@ class Relay(Part):
     def health(self) -> Mapping[str, object]:
         return {"relay": {"nodes": len(self._nodes), "connections": len(self._calls), "carried_bytes": self.carried_bytes}}
 
+    def has_traffic_left(self) -> bool:
+        return self._parts.can_spare(SPARE_BYTES_MIN)
+
     async def stop(self) -> None:
         self._is_stopped = True
         for node in list(self._nodes):
@@ -100,7 +103,7 @@ class Relay(Part):
         assert node is not None  # the route requires it
         if not request.is_direct:
             return refusal(403, "relayed", "a node that is relayed itself relays for no other")
-        if not self._parts.can_spare(SPARE_BYTES_MIN):
+        if not self.has_traffic_left():
             raise LimitError("this node has no traffic left for relaying this month", hint="use another member")
         is_registered = await self._parts.is_registered(node)
         if self._is_stopped:
