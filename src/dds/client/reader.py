@@ -55,6 +55,7 @@ class Reader:
     def __init__(self, network: Network, catalog: Catalog, home: Home) -> None:
         self.network = network
         self._catalog, self._home = catalog, home
+        network.listed_segments = lambda content: list(catalog.terms.needs([content]).get(content, ()))
         self._plain = PlainContents()
         self._speed: tuple[int, int | None] = 0, None  # until when it is valid, and what the nodes have measured
         self._contents = ContentHandles(network, self._holders, catalog)

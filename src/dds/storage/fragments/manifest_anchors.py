@@ -115,6 +115,10 @@ def anchored(store: FragmentStore, segment: SegmentID, rank_min: Rank = Rank.ALO
     return [Anchored(CID(row[0]), row[1], row[2], Blob(*row[3:])) for row in rows]
 
 
+def has_any_withdrawal(store: FragmentStore, segment: SegmentID) -> bool:
+    return bool(store.query("SELECT 1 FROM manifest_anchors WHERE segment = ? LIMIT 1", (_WITHDRAWN + segment,)))
+
+
 def has_withdrawal(store: FragmentStore, segment: SegmentID, publisher: bytes) -> bool:
     query = "SELECT 1 FROM manifest_anchors WHERE segment = ? AND publisher = ? LIMIT 1"
     return any(store.query(query, (_WITHDRAWN + segment, each)) for each in (publisher, *heirs_of(store, publisher)))
