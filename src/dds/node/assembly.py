@@ -15,7 +15,9 @@ from dds.node.audit.committee import Committee
 from dds.node.context import NodeContext
 from dds.node.keep.erased_pointers import ErasedPointers
 from dds.node.keep.folds import Folds
+from dds.node.keep.labels import is_record_id
 from dds.node.keep.manifest_keeper import ManifestKeeper
+from dds.node.keep.offline_segments import OfflineSegments
 from dds.node.keep.routes import NodeRoutes, RouteHooks
 from dds.node.keep.service import CommitResult, NodeService
 from dds.node.keep.staging import StagingQuota
@@ -141,7 +143,8 @@ class Assembly:
         if self._manifests is not None:
             self._manifests.meet = self._keeper.meet
         self._admission = None if audits is None else audits.admission()
-        self.routes = self._routes(meter, popularity, collector)
+        offline = None if audits is None else OfflineSegments(store, audits.ledger)
+        self.routes = self._routes(meter, popularity, collector, offline)
         self.routes.serve_blocks(*(source.block for source in (None if origin is None else origin.origin, self.edge) if source))
         if self.edge is not None:
             self.routes.count_contents(self.edge.popularity.served_bytes)
@@ -177,7 +180,7 @@ class Assembly:
             edge,
             dialback,
             audits,
-            None if audits is None else audits.probing(reach, config.probe_period_s),
+            None if audits is None else audits.probing(reach, config.probe_period_s, self._is_relay_lacking),
             None if audits is None else audits.locating(context.files.root, partial(self._called_from, reach)),
             make_asking(context, audits),
             make_naming(context, audits),
@@ -194,7 +197,9 @@ class Assembly:
             losses,
             self._tiering(repair, collector, popularity),
             None if audits is None or collector is None else audits.sealing(store, collector, context.repairs.others_wait),
-            Folds(store, None if losses is None else losses.damaged, self._committee.includes) if context.stores else None,
+            Folds(store, None if losses is None else losses.damaged, self._committee.includes, offline)
+            if context.stores
+            else None,
             StoreKeeper(
                 store,
                 pace,
@@ -227,9 +232,11 @@ class Assembly:
         self.pathfinder = Pathfinder(context, reach, lambda: self.server)
         dialback.before_self_test = self.pathfinder.settle
         self.monitor.watch_reach(self.pathfinder)
-        punching = PunchHost(lambda: reach.line, lambda *caller: self.server.adopt(*caller))
+        ways: list[Part] = [self.pathfinder]
+        if context.config.nat != "off":  # iroh asks the router for a port
+            ways.append(PunchHost(lambda: reach.line, lambda *caller: self.server.adopt(*caller)))
         if audits is None or not context.config.offer_relay:
-            return [self.pathfinder, punching]
+            return ways
         from dds.node.peers.registrations import Registrations
         from dds.node.peers.relay import Relay, RelayParts
         from dds.node.reads.repairs import LedgerHolders
@@ -240,7 +247,11 @@ class Assembly:
 
         registered, can_spare = Registrations(ledger, context.files.root), self.monitor.traffic.can_spare
         parts = RelayParts(lambda: self.server, context.bandwidth, registered.includes, can_spare, reach.as_others_see)
-        return [self.pathfinder, punching, Relay(parts)]
+        self.pathfinder.own_relay = relay = Relay(parts)
+        return [*ways, relay]
+
+    async def _is_relay_lacking(self, node: NodeID) -> bool:
+        return self.pathfinder is not None and await self.pathfinder.is_relay_lacking(node)
 
     def _called_from(self, reach: NodeReach, node: NodeID) -> list[str] | None:
         """A witness may be unable to dial its own line, so it takes the members' word for where that is."""
@@ -276,6 +287,7 @@ class Assembly:
         def posted(content: CID) -> None:
             if self._lists is not None:
                 self._lists.logged(content)
+            self._list_records([content])
 
         return LogKeeper(context.logs, context.store, self._service, context.config.network, self._heads.client, ledger, posted)
 
@@ -345,6 +357,7 @@ class Assembly:
         meter: PaidMeter | None,
         popularity: PopularityCounter | None,
         collector: GarbageCollector | None,
+        offline: OfflineSegments | None,
     ) -> NodeRoutes:
         context, service = self._context, self._service
         faces = RouteHooks(
@@ -359,9 +372,10 @@ class Assembly:
             popularity,
             None if collector is None else collector.committed,
             self._keeper.make_room,
-            None if self._manifests is None else self._manifests.packed,
+            None if self._manifests is None else self._packed,
             None if collector is None else collector.room_maker,
             self._keeper.meet,
+            offline,
         )
         return NodeRoutes(service, context.pool, self._quota, faces)
 
@@ -396,6 +410,17 @@ class Assembly:
             self._lists.annotated(annotation)
         elif list_now:
             self._lists.changed(content_key(manifest.content), turn)
+
+    def _packed(self, pack: Manifest) -> None:
+        if self._manifests is not None:
+            self._manifests.packed(pack.body.segments[0].segment_id)
+        self._list_records(member_contents(pack))
+
+    def _list_records(self, contents: Sequence[CID]) -> None:
+        """All records of a name have one hint, which an older record's may replace. So theirs must not be the only way."""
+        if self._lists is not None:
+            for content in filter(is_record_id, contents):
+                self._lists.changed(content_key(content))
 
     def _list_share(self, segment_id: SegmentID) -> None:
         if self._lists is not None:

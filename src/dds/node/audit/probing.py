@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
@@ -20,17 +20,18 @@ from typing import Final, Protocol
 from dds.client.discovery.queries import are_proven, leaves_of
 from dds.client.discovery.segments import open_segment
 from dds.ledger.facts import Found, target_at, was_audited
-from dds.ledger.records import EPOCHS, NODES, NUMBERS, REFUSALS, STANDINGS, EpochRecord, number_key
+from dds.ledger.records import CHAIN, EPOCHS, NODES, NUMBERS, REFUSALS, SEGMENTS, STANDINGS, EpochRecord, number_key
 from dds.ledger_client.epoch_worker import EpochWorker
 from dds.ledger_client.watch import EpochClock, LedgerPort, look_up
 from dds.node.part import Part
 from dds.node.peers.address_lookup import Learn, locate
-from dds.primitives.errors import DDSError, LocalError, PeerRefused, PeerUnreachable, UnavailableError
+from dds.primitives.errors import DDSError, LocalError, PeerRefused, PeerTimeout, PeerUnreachable, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import LEAF_BYTES
 from dds.proofs.challenge import SegmentFacts, Target
 from dds.protocol.probing import READS_MAX, Outcome, Read, Suspects, is_refusing
+from dds.protocol.replacement import paying
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.runtime.tasks import cancel_all
@@ -42,10 +43,12 @@ from dds.wire.ledger import REFUSING_MAX, ReportRefusals
 from dds.wire.segment import FRAGMENT_RECORD_BYTES, FragmentRecord
 
 LEAVES_MAX: Final = 8  # per read
+ATTEMPTS_MAX: Final = 16  # of a probe, including the reads that hit removed data
 REQUEST_S_MAX: Final = 30.0
 RECORD_BYTES_PER_S_MIN: Final = 1024  # an encoding record may be larger than the leaves, and gets more time
 PROBES_AT_ONCE: Final = 16
 SPREAD_PART: Final = 0.6  # of the epoch; probes start within it
+VOTED_PART: Final = 0.5  # by then the witnesses have reported on the last epoch
 REPORT_PART: Final = 0.8
 LATE_PART: Final = 0.15  # of the epoch; how much longer a report waits for probes that are still running
 WARM_UP_PART: Final = 24  # the first 1/N of a period, in which a witness still learns addresses
@@ -53,6 +56,8 @@ DENIED_STATUS: Final = 451
 CAPPED_STATUS: Final = 503
 
 _log: Final = logging.getLogger("dds.probes")
+
+RelayCheck = Callable[[NodeID], Awaitable[bool]]  # as `Pathfinder.is_relay_lacking`
 
 
 class Reach(Protocol):
@@ -71,7 +76,9 @@ class Prober(Part):
         period_s: int,
         metrics: Registry,
         learn: Learn = lambda node: None,
+        is_relay_lacking: RelayCheck | None = None,
     ) -> None:
+        self._is_relay_lacking = is_relay_lacking
         self._key, self._network, self._ledger, self._reach, self._period_s = key, network, ledger, reach, period_s
         self._clock, self._suspects, self._learn = EpochClock(ledger), Suspects(), learn
         self._probes: dict[int, asyncio.Task[None]] = {}
@@ -141,12 +148,16 @@ class Prober(Part):
     async def probe(self, number: int) -> bool:
         """Return whether the node refuses readers. Never raises."""
         reads: list[Read] = []
-        while len(reads) < READS_MAX and all(each.outcome in (Outcome.FAILED, Outcome.DENIED) for each in reads):
-            reads.append(await self._read(number))
-            self._reads.add(1, reads[-1].outcome.value)
+        for _ in range(ATTEMPTS_MAX):
+            if (read := await self._read(number)) is not None:
+                reads.append(read)
+                self._reads.add(1, read.outcome.value)
+                if len(reads) == READS_MAX or read.outcome not in (Outcome.FAILED, Outcome.DENIED):
+                    break
         return is_refusing(reads)
 
-    async def _read(self, number: int) -> Read:
+    async def _read(self, number: int) -> Read | None:
+        """Returns None if the node withholds a segment that nobody pays for: its owner may have taken it offline."""
         try:
             (entry,) = await self._ledger.find_many([(NODES, number_key(number))])
             if entry is None:  # the ledger was restored to before it joined
@@ -164,11 +175,33 @@ class Prober(Part):
         try:
             return Read(await (self._greet(node, clients[0]) if found is None else self._read_target(node, *found, clients)))
         except (DDSError, TimeoutError) as error:
-            if await self._is_excused(number, error):
+            if await self._is_excused(number, error) or await self._lacks_relay(number, node, error):
                 return Read(Outcome.UNKNOWN)
-            event(_log, logging.INFO, "a probe failed", node=id_text(node), why=str(error) or "too slow")
             is_denied = isinstance(error, PeerRefused) and error.status == DENIED_STATUS
+            if is_denied and found and not await self._is_paid(found[0].segment_id):
+                return None
+            event(_log, logging.INFO, "a probe failed", node=id_text(node), why=str(error) or "too slow")
             return Read(Outcome.DENIED, found[0].segment_id) if is_denied and found else Read(Outcome.FAILED)
+
+    async def _lacks_relay(self, number: int, node: NodeID, error: Exception) -> bool:
+        """Whether the node cannot be dialled while no member would relay for it, yet has proven its data in the last epoch."""
+        is_silent = isinstance(error, PeerUnreachable | PeerTimeout | TimeoutError)
+        if not is_silent or self._is_relay_lacking is None or not await self._is_relay_lacking(node):
+            return False
+        try:
+            (chain,) = await self._ledger.find_many([(CHAIN, b"")])
+            await self._clock.until(chain.epoch, VOTED_PART)
+            (record,) = await self._ledger.find_many([(EPOCHS, number_key(max(0, chain.epoch - 1)))])
+        except DDSError:
+            return True
+        return record is not None and any(record.passes[number : number + 1])
+
+    async def _is_paid(self, segment_id: bytes) -> bool:
+        try:
+            (entry,) = await self._ledger.find_many([(SEGMENTS, segment_id)])
+        except DDSError:
+            return False
+        return bool(paying(entry))
 
     async def _is_excused(self, number: int, error: Exception) -> bool:
         """Whether a failure says nothing against the node. A node declares its traffic cap by pausing its intake."""
