@@ -129,7 +129,7 @@ async def the_next_client_sends_what_a_killed_one_has_left(world):
         program.process.end()
         assert await names_in_a_new_home(it) == expected
         _, _, files = await get_all(it, home=await it.users.restore(it.owner), out=script.__name__)
-        assert [(path.partition("/")[0], raw) for path, raw in files.items()] == [("objects" if expected else "unlisted", PHOTO)]
+        assert [(path.split("/")[0], raw) for path, raw in files.items()] == [("objects" if expected else "unlisted", PHOTO)]
 
 
 async def the_ledger_goes_away_before_the_catalog_is_extended(world):
