@@ -29,7 +29,7 @@ async def the_catalog_is_unsent(world):
     world.power_off(it.home)
     status = await it.status()
     assert status["data"]["state"] == "at-risk" and steps(status)[0] == "catalog-unsent"
-    assert not await gets_everything(it, data)
+    assert await gets_everything(it, data), "it has lost only its name"
 
     await it.dds("catalog sync")
     assert (await it.status())["data"]["state"] == "safe" and await gets_everything(it, data)
@@ -121,6 +121,11 @@ async def puts_state_what_status_does(world, nodes, losses):
         put = await said(world, it.home, "put", str(source), "--private", "--yes")
         assert set(re.findall(r"loss of any (\d+) node", put)) == {str(losses)}, put
         assert (await it.status())["data"]["losses_survived"] == losses
+    if nodes > 3:
+        world.power_off(world.nodes[-1])
+        put = await it.dds("put", it.users.write({"": Random(2).randbytes(1_200_000)}, "later"), "--private", "--yes")
+        stated = put["links_losses_survived"], (await it.dds("stat", put["content"]))["links_losses_survived"]
+        assert stated == (losses - 1, losses - 1), stated
 
 
 @pytest.mark.parametrize(("nodes", "losses"), [(3, 1), (7, 3)])

@@ -401,7 +401,7 @@ class ContentWriter(Reader):
     async def _losses_with_catalog(self, own: int) -> int:
         from dds.client.objects.put_losses import losses_with_catalog
 
-        return await asyncio.to_thread(losses_with_catalog, self.network, self._catalog, self._home, own)
+        return await losses_with_catalog(self.network, self._catalog, self._home, own)
 
     async def _tiered(self, result: PutResult) -> PutResult:
         return replace(result, notes=[*result.notes, *await self.allow_moves(result.content)])

@@ -39,6 +39,22 @@ async def is_reachable(network: Network, node: NodeID) -> bool:
     return True
 
 
+async def silent_among(network: Network, nodes: Collection[NodeID]) -> set[NodeID]:
+    """Return those that do not answer within about a second. An open connection or a recent failure spares the ping."""
+    connections = network.connections
+    unheard = {node for node in nodes if not network.client.has_idle_connection(node)}
+    pings = {
+        node: asyncio.create_task(is_reachable(network, node)) for node in sorted(unheard) if not connections.is_avoided(node)
+    }
+    for ping in pings.values():
+        connections.detach(ping)
+    if pings:
+        await asyncio.wait(pings.values(), timeout=connections.wait_s(SILENCE_S_MIN))
+    answering = {node for node, ping in pings.items() if ping.done() and ping.result()}
+    connections.avoid(pings.keys() - answering)
+    return unheard - answering
+
+
 class Pings:
     """One session's pings. Concurrent puts share them, and they end with the network's connections."""
 
