@@ -36,7 +36,8 @@ async def the_catalog_is_unsent(world):
 
     other = await it.users.restore(it.user)
     await it.dds("put", it.users.write({"": data[::-1]}, "letter"), "--private", "--yes", home=other)
-    assert (await it.status())["data"]["objects"] == 3, "with the other home's"
+    await it.dds("put", it.users.write({"": b"hello"}, "post"), "--append-log", "--yes", home=other)
+    assert (await it.status())["data"]["objects"] == 4, "with the other home's"
 
     await it.dds("catalog off")
     status = await it.status()

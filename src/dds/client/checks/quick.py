@@ -230,7 +230,7 @@ async def _contents(found: Findings, home: Home, key: SigningKey, network: Netwo
             found.is_listed = True
             return
         with await asyncio.to_thread(Catalog, home.catalog_file) as catalog:
-            listing = await check_catalog(home, catalog, network)
+            listing = await check_catalog(home, catalog, network, has_ledger=ledger is not None)
             try:
                 seen = await within(_refresh(home, catalog, key, network, ledger, now_ms), CONTENTS_S)
             except DDSError, TimeoutError:  # the objects then count as not checked
