@@ -58,6 +58,7 @@ def test_a_put_claims_only_the_safety_that_it_has_reached_and_keeps_its_notes() 
     assert lines[1].endswith("any 4 nodes") and lines[-1] == "note: the daemon uploads the rest"
     assert "survives" not in summary(replace(PUT, parity=None))[1]
     assert summary(replace(PUT, links_losses_survived=5))[1].endswith("5 nodes. The catalog limits that; with its link, any 6")
+    assert summary(replace(PUT, links_losses_survived=0))[1].endswith("catalog unreadable. With its link, it survives any 6")
     assert "this machine only" in summary(replace(PUT, on_network=False))[0]
 
 

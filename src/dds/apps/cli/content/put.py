@@ -536,14 +536,16 @@ def _durability(result: PutResult) -> str:
     losses = result.stated_losses
     if losses is None:
         return where
+    own = replace(result, links_losses_survived=None).stated_losses or 0
+    if losses < 1 and own > 0:
+        return f"{where}; the loss of one node can make the catalog unreadable. With its link, it survives any {own}"
     if losses < 1:
         return f"{where}; the loss of one node can destroy it"
     fatal = result.fatal_losses
     if fatal is None:  # a daemon's message has only the notes
         fatal = [bend.rule for bend in described_bends(note for note in result.notes if note.endswith(FATAL_BEND))]
     text = f"{where}; survives the loss of any {counted(losses, 'node')}{exception_text(fatal)}"
-    own = replace(result, links_losses_survived=None).stated_losses
-    return f"{text}. The catalog limits that; with its link, any {own}" if own is not None and own > losses else text
+    return f"{text}. The catalog limits that; with its link, any {own}" if own > losses else text
 
 
 def _details(result: PutResult) -> list[str]:
