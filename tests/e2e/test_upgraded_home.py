@@ -63,20 +63,21 @@ class Recorded(Stored):
             for old in self.contracts[whose]:
                 assert escrows[old["contract"]] >= old["escrow"] > 0, whose
 
-    async def finish_erasure(self, home: Path) -> None:
-        """Nobody repeats the command: the daemon finds the erasure in the catalog."""
+    async def finish_erasure(self, home: Path, *, by_daemon: bool) -> None:
+        """Nobody repeats the command: the daemon, or else any command, finds the erasure in the catalog. So call this first."""
         async with Client(new_home(home, "before-erasure")) as stranger:
             assert await stranger.read(f"{self.erased}/draft") == FILES[ERASED]["draft"]
         async with open_client(Home.open(home)) as client:
             removed = client.catalog.removed
             content = parse_cid(self.erased)
             assert list(removed.erasures()) == [content] and removed.segments(content)
-            await dds(home, "daemon", "start")
+            await (dds(home, "daemon", "start") if by_daemon else dds(home, "list"))
             try:
-                while removed.erasures() or removed.segments(content):
+                while by_daemon and (removed.erasures() or removed.segments(content)):
                     await asyncio.sleep(POLL_S)
             finally:
-                await dds(home, "daemon", "stop")
+                if by_daemon:
+                    await dds(home, "daemon", "stop")
         async with Client(new_home(home, "after-erasure")) as stranger:
             with pytest.raises(NotFoundError):
                 await stranger.read(f"{self.erased}/draft")
@@ -111,13 +112,13 @@ async def test_a_home_of_rules_9_keeps_its_dates_escrows_disk_erasure_and_build_
     (fragment,) = (home / DISK).rglob("*.frag")
 
     async with running_at(home, stored.stopped_s):
+        await stored.finish_erasure(home, by_daemon=False)
         await stored.check_dates_and_escrows(home)
         await stored.check(home, new_home(home, "before"))
         stopped_s = time.time()
 
     async with running_at(home, stopped_s):
         await stored.check_dates_and_escrows(home)
-        await stored.finish_erasure(home)
         page = write(tmp_path / "version-4", {"index.html": b"4"})
         assert (await dds(home / BUILDER, "publish", page, "--name", "blog", "--yes"))["version"] == 4
         await stored.check(home, new_home(home, "after"))

@@ -99,11 +99,10 @@ async def test_a_home_of_rules_10_keeps_its_job_kept_key_removal_and_what_earlie
 
     with guard(home):
         async with running_at(home, stored.stopped_s, 2 * HANG_S):
+            await stored.finish_erasure(home, by_daemon=True)
             await stored.check_dates_and_escrows(home)
             await stored.check_unfinished(home)
             await stored.read_inherited(home)
-            await stored.finish_erasure(home)
-            await stored.check_unfinished(home)
             await stored.restore_removal(home)
             await stored.finish_job(home)
             await stored.put_under_kept_key(home)

@@ -14,7 +14,7 @@ from msgspec import structs
 from dds.client.payment.books import read_books
 from dds.client.payment.executor import Executor
 from dds.ledger.pins import first_pin, pins_of
-from dds.ledger.records import SEGMENTS, Course
+from dds.ledger.records import SEGMENTS, UPGRADE, Course
 from dds.ledger.segment_records import Pins as SegmentPins
 from dds.ledger.state import State
 from dds.ledger_client.results import TxDone
@@ -149,6 +149,9 @@ class Client:
         self.ledger.assert_money = lambda: None  # slow, and the ledger's own tests do it
         self.key = ledger.anna
         self.new_pins = (number.to_bytes(PIN_BYTES) for number in count(1000))
+
+    async def signed_networks(self):
+        self.upgrade = self.ledger.state.find(UPGRADE)
 
     async def find_many(self, entries):
         return [self.ledger.state.find(table, name) for table, name in entries]
