@@ -75,12 +75,12 @@ async def getting_everything_without_a_catalog(world):
     assert (await get_all(it, home=new))[0]["complete"]
     await me.put("report", data(1), "--class", "custom", "-k", 1, "-m", 2)
     result, _, files = await get_all(it, home=new, status=exits.UNAVAILABLE)
-    assert not files and "pays for stored data" in str(result["missing"])
+    assert [*files.values()] == [data(1)] and "pays for stored data" in str(result["missing"])
     world.power_off(world.ledger)
     await get_all(it, home=new, status=exits.UNAVAILABLE)
     await power_on(world, [world.ledger])
     await it.dds(it.home, "catalog sync")
-    assert (await get_all(it, home=new))[2] == {"objects/report": data(1)}
+    assert (await get_all(it, home=new, out="later"))[2] == {"objects/report": data(1)}
 
 
 async def renewing_a_site_whose_live_version_is_unknown(world):

@@ -16,6 +16,7 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_get_all import get_all
+from tests.sim.test_working_keys import back_up
 from tests.support.virtual_time import play
 
 PHOTO = bytes(range(256)) * 400  # too large for a post
@@ -132,6 +133,27 @@ async def the_next_client_sends_what_a_killed_one_has_left(world):
         assert [(path.split("/")[0], raw) for path, raw in files.items()] == [("objects" if expected else "unlisted", PHOTO)]
 
 
+async def an_unlisted_put_outlives_a_change_of_keys(world):
+    async def killed():
+        async with Client(it.home.home.root) as client:
+            await client.put(PHOTO, name="photo", private=True, max_cost="1")
+            is_stored.set()
+            await asyncio.Event().wait()
+
+    it, me = await begin(world)
+    await me.put("listed", b"listed")
+    backup, is_stored = await back_up(it), asyncio.Event()
+    program = world.embed(it.home, "worker")
+    program.process.create_task(killed())
+    await is_stored.wait()
+    program.process.end()
+    new = await it.users.restore(it.owner)
+    await it.dds(new, "key protect --name main --yes", *backup)
+    result, _, files = await get_all(it, home=new)
+    assert [*files.values()] == [b"listed"] and "pass --backup" in str(result["uncertain"])
+    assert {*(await get_all(it, *backup, home=new))[2].values()} == {b"listed", PHOTO}
+
+
 async def the_ledger_goes_away_before_the_catalog_is_extended(world):
     def no_extension():
         return patch.object(InternalPacks, "prepay", side_effect=PeerUnreachable("the ledger does not answer", peer="host"))
@@ -164,6 +186,7 @@ async def the_ledger_goes_away_before_the_catalog_is_extended(world):
         closing_a_client_fails_unless_it_has_failed_already,
         a_client_sends_a_backup_whose_failure_was_handled,
         the_next_client_sends_what_a_killed_one_has_left,
+        an_unlisted_put_outlives_a_change_of_keys,
     ],
 )
 def test_unsent_catalog(story, tmp_path):

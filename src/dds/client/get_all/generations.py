@@ -14,12 +14,12 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from dds.client.discovery.former_keys import formers_among
 from dds.client.get_all.items import TOO_FEW, Holdings, Item
 from dds.client.get_all.sessions import Sessions
 from dds.client.keys import key_list
 from dds.client.keys.registration import ROOT_HEIR
 from dds.client.keys.ring import generation_of, read_ring, salt_of
-from dds.client.objects.adoption import find_foreign
 from dds.client.objects.checking import Check
 from dds.client.payment.contracts import contracts_on_ledger, find_contracts, living
 from dds.client.replicated.heads.keys import derive_key
@@ -110,7 +110,7 @@ class Generations:
         read = [each for each in self.all if each.holdings is not None]
         keys = [*(each.key for each in self.all), *formers]
         if stores is None:
-            found = [await self._unsent(each, keys) for each in read if each.is_current]
+            found = [await self._unsent(sessions, each, keys) for each in read if each.is_current]
             return [each for each in found if next(each.items(), None)]
         if any(each.holdings and each.holdings.has_catalog for each in read):
             return []
@@ -125,7 +125,7 @@ class Generations:
         later = [each.holdings for each in read if each.holdings is not None]
         return [Generation(read[0].key, UNLISTED, folder=(UNLISTED,), holdings=holdings, later=later)]
 
-    async def _unsent(self, owner: Generation, keys: Sequence[SigningKey]) -> Generation:
+    async def _unsent(self, sessions: Sessions, owner: Generation, keys: Sequence[SigningKey]) -> Generation:
         """A put returns before its entry is on the network. If its home was lost then, only the ledger leads to the object."""
         listed = owner.holdings
         assert listed is not None
@@ -133,12 +133,17 @@ class Generations:
         holdings = Holdings(listed.client, keys, secrets=listed.secrets)
         if (ledger := network.configured_ledger()) is not None:
             what = f"the objects of {owner.label} that its catalog lacks"
+            accounts = set(formers_among(listed.secrets))
+            known = {each.public: each for each in keys if each.public in accounts}
             try:
-                found, is_complete = await Check(network, catalog, ledger).objects_beyond(listed.segments)
-                for content in sorted(set(found) - listed.parts - listed.objects.keys() - listed.removed):
-                    with suppress(NotFoundError):  # another publisher's, in a segment that this key pays for too
-                        holdings.take_manifests([(await find_foreign(network, catalog, content, is_own=True)).manifest])
-                self.doubts += [] if is_complete else [Gap(what, UnavailableError("not all paid segments were searched"))]
+                formers = [(await sessions.of(each)).network for each in known.values()]
+                found = await Check(network, catalog, ledger).objects_beyond(listed.segments, formers)
+                for content in sorted(found.contents - listed.parts - listed.objects.keys() - listed.removed):
+                    await holdings.take_own(content)
+                if not found.is_complete:
+                    self.doubts.append(Gap(what, UnavailableError("not all paid segments were searched")))
+                elif found.has_rootless and accounts - known.keys():
+                    self.doubts.append(Gap(what, UnavailableError("only a former key finds its own; pass --backup FILE")))
             except DDSError as error:
                 self.doubts.append(Gap(what, error))
         return Generation(owner.key, UNLISTED, folder=(UNLISTED,), holdings=holdings)

@@ -10,7 +10,7 @@ import mimetypes
 import os
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, aclosing, suppress
+from contextlib import AsyncExitStack, aclosing, closing, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -18,6 +18,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from dds.client.buckets.reader import LOG, Index, read_store
 from dds.client.discovery.former_keys import formers_among
+from dds.client.discovery.resolver import Resolver
 from dds.client.get_all.selection import Choice, Rank, choose_versions
 from dds.client.links import link_text
 from dds.client.objects.shares import origin_of
@@ -172,6 +173,13 @@ class Holdings:
             if each.kind in TREE_KINDS and each.content_bytes != ANCHOR_BYTES and not is_anchor_size(each.content_bytes):
                 references = (stated(Role.PUT, cid_text(each.content)),)
                 self.objects[each.content] = _Stored(references, each.kind, each.content_bytes, each.created_ms, 0, None)
+
+    async def take_own(self, content: CID) -> None:
+        """Take an object from the manifest of this key or a former one. Raises DDSError if its holders do not answer."""
+        signers = {self.client.network.key.public, *formers_among(self.secrets)}
+        with suppress(NotFoundError), closing(Resolver(self.client.network)) as resolver:
+            async with aclosing(resolver.manifests(content, exhaustive=True)) as manifests:
+                self.take_manifests([each.manifest async for each in manifests if each.manifest.publisher in signers][:1])
 
     async def _doubting_unregistered(self, state: State[T], log: LogKey, store: str = "") -> State[T]:
         """A log that neither the ledger, the catalog nor a reachable node knows is not missing; others may still have it."""

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from dds.storage.node_state.stopped_node import NodeFiles
 
 INDEX_VERSION: Final = 1
+NO_LEDGER: Final = "the ledger does not answer, so only the nodes were asked; puts that no catalog lists yet are left out"
 NO_HEADS: Final = "they are in heads.sqlite and logs.sqlite, which lie beside a node's store and not in it"
 
 
@@ -116,7 +117,7 @@ async def get_all(
             why = "none was found. If the home had a working key, pass its name with --key"
             found.gaps.append(Gap("the catalog", NotFoundError(why)))
         _add_problems(result, found)
-        result.warnings += ["the ledger does not answer, so only the nodes were asked"] * sessions.is_ledger_silent
+        result.warnings += [NO_LEDGER] * sessions.is_ledger_silent
         if not (result.missing or result.uncertain):
             await writer.on_disk(collection.set_aside_the_rest)
         await writer.on_disk(collection.write_index, _summary(config.network, found, result) | {"folders": writer.folders})

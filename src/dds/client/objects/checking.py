@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dds.client.discovery.former_keys import thefts
+from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.network import Network
 from dds.client.discovery.own_manifests import with_manifest
 from dds.client.discovery.resolver import Resolver
@@ -82,6 +83,13 @@ class CheckResult:
     @property
     def is_consistent(self) -> bool:
         return not (self.short or self.unread or self.unused or self.unknown or self.unlocated)
+
+
+@dataclass(frozen=True, slots=True)
+class Unlisted:
+    contents: set[CID]
+    is_complete: bool  # every segment was searched
+    has_rootless: bool  # in some, no object was found
 
 
 @dataclass(slots=True)
@@ -176,19 +184,31 @@ class Check:
         books, _ = await self._sponsored(await asyncio.to_thread(self._used))
         return [entry.room.room for at, entry in books.segments.items() if entry and entry.room and running(books, at)]
 
-    async def objects_beyond(self, needed: set[SegmentID]) -> tuple[list[CID], bool]:
-        """Find the objects in the other segments that the key pays for. Also returns whether all of those were searched."""
+    async def objects_beyond(self, needed: set[SegmentID], formers: Sequence[Network]) -> Unlisted:
+        """Search the other segments that the key pays for. Holders tell a key only of its own manifests, so `formers`, the
+        sessions of the keys from which it has inherited, ask too.
+        """
         books, _ = await self._sponsored(set(needed))
         spare = {at for at, entry in books.segments.items() if entry and not entry.room and running(books, at)} - needed
-        found = await self._objects_in(books, spare)
-        return found, not self._unreachable and len(spare) <= SEARCHED_SEGMENTS_MAX
+        found = await self._roots_in(books, spare, formers)
+        is_complete = not self._unreachable and len(found) == len(spare)
+        return Unlisted(set[CID]().union(*found.values()), is_complete, not all(found.values()))
 
     async def _objects_in(self, books: LedgerSnapshot, segments: Collection[SegmentID]) -> list[CID]:
-        """Find the unlisted objects whose root is in one of these segments: the blocks that a holder has a manifest for."""
-        found = set[CID]()
-        async for _, holders, blocks in self._blocks_in(books, sorted(segments)[:SEARCHED_SEGMENTS_MAX]):
-            found |= await with_manifest(self.network, blocks, holders)
+        found = set[CID]().union(*(await self._roots_in(books, segments)).values())
         return await asyncio.to_thread(lambda: sorted(each for each in found if self.catalog.content(each) is None))
+
+    async def _roots_in(
+        self, books: LedgerSnapshot, segments: Collection[SegmentID], formers: Sequence[Network] = ()
+    ) -> dict[SegmentID, set[CID]]:
+        """Find the objects whose root is in one of these segments: the blocks that a holder has a manifest for."""
+        found = {at: set[CID]() for at in sorted(segments)[:SEARCHED_SEGMENTS_MAX]}
+        async for at, holders, blocks in self._blocks_in(books, [*found]):
+            for network in formers:
+                await find_addresses(network, holders)
+            for network in self.network, *formers:
+                found[at] |= await with_manifest(network, blocks, holders)
+        return found
 
     async def _was_cancelled(self, short: Shortfall) -> bool:
         """Whether an object has left the ledger because its contract was cancelled."""

@@ -77,7 +77,8 @@ def get_everything(
             f"warning: {counted(result.superseded, 'item')} of a replaced key, in superseded/, may be outdated or removed"
         )
     if result.unlisted:
-        lines.append(f"warning: {counted(result.unlisted, 'object')} in unlisted/ had no name, and may have been removed")
+        what = counted(result.unlisted, "object")
+        lines.append(f"warning: no catalog lists {what} in unlisted/, such as a lost home's last puts; 'dds renew' lists one")
     lines += _lines("may have a newer state:", result.uncertain) + _lines("missing:", result.missing)
     if result.lacks_heads:
         lines.append(
