@@ -59,9 +59,16 @@ async def removed_names_are_erased(world):
         async with Client(it.home.home.root) as client:
             assert (await client.remove("site/blog", erase=True)).gone_by
 
+    async def remove_site():
+        async with Client(it.home.home.root) as client:
+            with pytest.raises(InputError, match="nothing was removed"):
+                await client.remove(site["address"])
+            assert not (await client.remove(site["address"], force=True)).still_readable
+
     it, me = await begin(world)
     site = await publish(it, 1)
-    await me.rm("blog", "--force")
+    await world.embed(it.home, "app").call(remove_site())
+    assert await readable(it, site) == [False]
     await world.embed(it.home, "app").call(erase_site())
     other = await it.dds(it.home, "put", it.users.write({"notes": data(2)}, "other") / "notes", "--yes")
     old = await me.put("notes", data(3))

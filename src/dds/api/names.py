@@ -192,10 +192,12 @@ async def payable(client: ClientSession, text: str, use: Use = ALL_OBJECTS) -> S
 
 
 async def removable(client: ClientSession, texts: Sequence[str], which: Which) -> Erasable:
-    """What a removal takes for ContentIDs and, with a choice of versions, for the names of histories. `texts`: from `typed`."""
-    from dds.client.takedowns import Erasable, with_versions
+    """What a removal takes for ContentIDs and sites' addresses and, with a choice of versions, for the names of histories and
+    sites. `texts`: from `typed`.
+    """
+    from dds.client.takedowns import Erasable, Targets, with_versions
 
-    contents, histories = [], []
+    contents, sites, histories = list[CID](), list[str](), []
     for text in texts:
         if which.at is None and not which.all_versions and is_name(text):
             try:
@@ -204,7 +206,11 @@ async def removable(client: ClientSession, texts: Sequence[str], which: Which) -
                 raise InputError(error.message, hint=f"to remove by a name, {which.hint}") from None
         if (found := await _whole(client, text, None, None)) and found.named.history:
             histories.append(found.named)
+        elif find_name(text) or (found and found.named.is_site):
+            site = await Targets(client).to_erase([text], which)
+            contents += site.contents
+            sites += site.sites
         else:
             contents.append(content_id(text))
             which.require_no_time(text)
-    return await asyncio.to_thread(with_versions, Erasable(contents), client.catalog, histories, which)
+    return await asyncio.to_thread(with_versions, Erasable(contents, sites), client.catalog, histories, which)
