@@ -142,7 +142,7 @@ async def parts_and_strangers(world):
     await asyncio.sleep(70)
     assert await is_readable(world, it, secret := cid_text(cid_of(files["secret"])))
     removal = await it.dds(it.home, "rm", old, "--yes")
-    assert removal["shared_segments"] and not removal["still_readable"]
+    assert not (removal["shared_segments"] or removal["still_readable"]), "what it has shared is repacked"
     await asyncio.sleep(40)
     assert not await is_readable(world, it, secret)
 

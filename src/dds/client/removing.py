@@ -161,7 +161,9 @@ async def remove(
         if problems := _problems(found, [cid for cid in online if cid in stored]):
             message = f"it is removed, but not offline yet: {'; '.join(problems)}"
             raise UnavailableError(message, hint=HOW_TO_FINISH.format("dds catalog sync"))
-        plan = replace(plan, readable=offline if stored or offline.notes else None)
+        indexed = {at for cid in online for at in found.indexed.get(cid, ())}
+        repacked = indexed - await asyncio.to_thread(catalog.terms.needed, indexed) if indexed else indexed
+        plan = replace(plan, readable=offline if stored or offline.notes else None, shared=max(0, plan.shared - len(repacked)))
     return await _with_undo(client, plan)
 
 

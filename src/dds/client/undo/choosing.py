@@ -96,7 +96,9 @@ class Choice:
         if not found and not (is_site and self.at_ms is not None):
             await self._explain_absence(name, gone, is_site=is_site)
         elif found and not self.with_erased and all(each.is_erased for each in found) and not (is_site and self.at_ms):
-            raise InputError(f"{valid_name(name)} was erased", hint="to bring it back all the same, pass --erased")
+            raise InputError(
+                f"{valid_name(name)} was erased", hint="to bring it back all the same, pass --erased (in Python: erased=True)"
+            )
         elif self.at_ms is not None:
             await self._add_since(found, gone)
             if not is_site and found[0].removed_ms < self.at_ms:

@@ -315,7 +315,9 @@ class _Restoring:
         if not await self._is_served(note):
             erased = [as_erased(each, ()) for each in self._tombstones[note.cid]]
             await asyncio.to_thread(self.client.catalog.deleted.add, erased)  # or a repetition would bring it back
-            raise NotFoundError("it may have been erased; to bring it back all the same, pass --erased")
+            raise NotFoundError(
+                "it may have been erased; to bring it back all the same, pass --erased (in Python: erased=True)"
+            )
 
     async def _publish(self, site: SiteChange) -> None:
         """Unlike a rollback, this releases no version that the history then drops: it may be newer than the restored one."""
