@@ -15,6 +15,7 @@ OPTIONS: Final[Mapping[str, Sequence[tuple[str, ...]]]] = {
     "backup": (
         HIGH_PRICE,
         ("--reread",),
+        ("--trust-times",),
         ("--max-cost", "100"),
         ("--exclude", "*.tmp"),
         ("--exclude-caches",),
