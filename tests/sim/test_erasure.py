@@ -108,7 +108,7 @@ async def purged_unasked(world, by):
     for days, is_repacked in (6, False), (2, True):
         await world.leap(days * DAY_S)
         if by == "command":
-            await it.dds(it.home, "list")
+            assert ("without removed data cost" in (await world.dds(it.home, "list")).stderr) == is_repacked
         elif by == "python":
             await world.embed(it.home, "program").call(program())
         await asyncio.sleep(40)

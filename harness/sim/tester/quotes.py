@@ -4,8 +4,8 @@ Commands overlap, so balances cannot tell who spent what. Each transaction is at
 amounts of the ledger's events. The product's own limits are not consulted.
 
 Two payments come later than their quote: a daemon sends within the quotes of its home's puts, and whoever packs posts spends
-what is left of the quotes of that user's posts. A command must report what the catalog has cost, and spend its part of a
-quote on nothing else.
+what is left of the quotes of that user's posts. A command must report what the catalog and an unasked repack have cost, and
+spend its part of a quote on nothing else.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from typing import Any, Final
 from dds.api import connection as python
 from dds.api.costs import accepting
 from dds.apps.cli.content import compact, put, renew, restore_bucket, tier
+from dds.client import erasing
 from dds.client.histories import backing_up, keeping
 from dds.client.keys import build_keys
 from dds.client.payment.offers import Confirm, Offer
@@ -43,13 +44,14 @@ from dds.storage.homes.home import Home
 from harness.sim.tester.users import UNSYNCHRONIZED, Users
 from harness.sim.tester.world import Answer, Program
 from harness.sim.virtual.process import Machine, Process
-from harness.sim.virtual.system import patch
+from harness.sim.virtual.system import patch, substitute
 
 # The user names the amount in these. Every other command may spend only what it has quoted.
 AMOUNT_NAMED: Final = ("wallet", "contract", "stake", "node", "ledger", "endow", "sponsor", "site key", "tier auto", "network")
 COSTS: Final = ("rent", "fee", "fee-burned", "repair-reserve")
 NEW_INDEX_COST_MAX: Final = TOKEN // 100_000
 CATALOG_COST: Final = re.compile(r"keeping the catalog on the network cost ([\d.,]+)")
+REPACK_COST: Final = re.compile(r"repacking segments without removed data cost ([\d.,]+)")
 PURGE_COST: Final = re.compile(r"without the erased data cost another ([\d.,]+)")
 
 _payer: Final[ContextVar[str]] = ContextVar("payer", default="command")
@@ -86,6 +88,7 @@ class Quotes:
     def __init__(self, users: Users) -> None:
         self._users, self._world = users, users.world
         self._catalogs: dict[Process, Bill] = defaultdict(Bill)
+        self._repacks: dict[Process, Bill] = defaultdict(Bill)  # that finish a removal
         self._packings: dict[str, Bill] = defaultdict(Bill)  # by account
         self._anchors: Counter[str] = Counter()  # by account: the part of those quotes that is for the log's anchor
         self._commands: dict[Process, Bill] = defaultdict(Bill)
@@ -110,6 +113,7 @@ class Quotes:
             (build_keys, "_keep_like", "unattended"),
         ):
             setattr(owner, name, _paid_by(payer, getattr(owner, name)))
+        substitute((erasing.purge_unasked, _paid_by("repack", erasing.purge_unasked)))
         for name, _ in getmembers(Sending, iscoroutinefunction):
             setattr(Sending, name, _paid_by("daemon", getattr(Sending, name)))
         setattr(LedgerClient, "submit_many", self._billing(LedgerClient.submit_many))  # noqa: B010 - mypy refuses the assignment
@@ -185,6 +189,8 @@ class Quotes:
                 self._commands[process].add(outcomes)
             elif _payer.get() == "catalog":
                 self._catalogs[process].add(outcomes)
+            elif _payer.get() == "repack":
+                self._repacks[process].add(outcomes)
             elif _payer.get() == "posts":
                 self._packed(id_text(key.public), outcomes)
             elif _payer.get() == "daemon":
@@ -224,6 +230,9 @@ class Quotes:
             if answer.ok and spent > (reported := answer.results[0].get("cost", 0) + noted):
                 self._world.history.fail(f"{program.process.name} spent {spent}, and reports {reported}")
         self._check_catalog(command, program, answer)
+        spent = self._repacks.pop(program.process, Bill()).costs.total()
+        if answer.ok and spent > (told := sum(map(parse_tokens, REPACK_COST.findall(answer.stderr)))):
+            self._world.history.fail(f"{program.process.name} spent {spent} on a repack, and reports {told}")
         bill = self._commands.pop(program.process, Bill())
         if command == "restore":  # its purge has no quote, but the limit for unattended spending
             bill.quoted += sum(map(parse_tokens, PURGE_COST.findall(str(answer.results))))

@@ -6,6 +6,7 @@ The catalog records what is left to do, so any program of the home can go on. So
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
@@ -23,11 +24,12 @@ from dds.client.reader import silent
 from dds.client.results import Progress
 from dds.client.session import ClientSession
 from dds.ledger.notice import EXPIRED_MS, NOTICE_MS_MAX
-from dds.ledger_client.spending import quoted
+from dds.ledger_client.spending import counting, quoted
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError
+from dds.primitives.errors import TOLD, DDSError
 from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.money import format_tokens
 from dds.primitives.units import human_bytes
 from dds.protocol.compaction import CompactionResult
 from dds.protocol.erasure import BATCH_MS, PURGE_AFTER_MS, REPACKS_MS_MAX
@@ -118,18 +120,25 @@ async def finish_removals(client: ClientSession, warn: Callable[[str], None]) ->
             warn(f"repacking {human_bytes(plan.copied_bytes)} to finish an earlier removal; it is safe to interrupt that")
         return True
 
-    with (
-        try_lock(client.home.root / "removals.lock", shared=False) as is_held,
-        unattended(catalog.path, "purging removed data"),
-    ):
+    with try_lock(client.home.root / "removals.lock", shared=False) as is_held:
         if not is_held:
             return
         if await asyncio.to_thread(is_withdrawal_due, catalog, now_ms):
-            problems += (await withdraw_queued(client)).problems.values()
+            with unattended(catalog.path, "purging removed data"):
+                problems += (await withdraw_queued(client)).problems.values()
         if await asyncio.to_thread(is_purge_due, client.home, catalog, client.network.now_ms()):
-            problems += (await purge_due(client, confirm=announce)).problems
+            problems += (await purge_unasked(client, announce)).problems
     for problem in dict.fromkeys(problems):
         warn(f"removed data is still on the network: {problem}")
+
+
+async def purge_unasked(client: ClientSession, confirm: Callable[[CompactionResult], bool]) -> CompactionResult:
+    """As `purge_due`, beside a command whose quote does not cover it: within the unattended limit, and it reports the cost."""
+    with unattended(client.catalog.path, "purging removed data"), counting() as spent:
+        purged = await purge_due(client, confirm=confirm)
+    if spent.total():
+        logging.getLogger(TOLD).warning("repacking segments without removed data cost %s", format_tokens(spent.total()))
+    return purged
 
 
 async def withdraw_queued(client: ClientSession, *, wait_ms: int = BATCH_MS) -> Withdrawn:

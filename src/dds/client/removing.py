@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-from dds.client.erasing import Withdrawn, purge_due, recording, withdraw_queued
+from dds.client.erasing import Withdrawn, purge_due, purge_unasked, recording, withdraw_queued
 from dds.client.maintenance.compaction.compaction import UNLIMITED_BYTES
 from dds.client.objects.held_versions import held_warnings
 from dds.client.objects.removal import Erasure, Offline, RemovalPlan
@@ -228,8 +228,7 @@ async def _purge_indexed(
     """A segment's pointers end only with its rent. Returns the objects whose files can still be read, and why."""
     if not indexed:
         return {}
-    with unattended(client.catalog.path, "purging removed data"):
-        purged = await purge_due(client, confirm=confirm)
+    purged = await purge_unasked(client, confirm)
     left = await asyncio.to_thread(client.catalog.terms.needed, {at for each in indexed.values() for at in each})
     why = "; ".join([*purged.problems, *purged.notes]) or "run: dds compact --purge"
     text = f"its indexed files stay readable by their own CIDs until their segments are repacked ({why})"
