@@ -7,7 +7,6 @@ import re
 from collections import defaultdict
 from typing import Final
 
-from dds.placement.sizing import NODES_MIN
 from harness.sim.tester.changes import Changes
 from harness.sim.tester.faults import SETTLING_S, Faults
 from harness.sim.tester.history import Violation
@@ -104,7 +103,7 @@ class Hints(Objects):
     async def restore_storage(self) -> None:
         """The price follows the asks, and the members invite as many nodes as it takes."""
         await self._faults.wait_for_market()
-        for _ in range(NODES_MIN):
+        for _ in range(len(self._world.nodes)):  # those that ask too much still count for the default width
             if await self.can_store():
                 return
             await Changes(self._users, self._faults).grow(1)
