@@ -151,7 +151,10 @@ async def an_unlisted_put_outlives_a_change_of_keys(world):
     await it.dds(new, "key protect --name main --yes", *backup)
     result, _, files = await get_all(it, home=new)
     assert [*files.values()] == [b"listed"] and "pass --backup" in str(result["uncertain"])
-    assert {*(await get_all(it, *backup, home=new))[2].values()} == {b"listed", PHOTO}
+    _, _, files = await get_all(it, *backup, home=new)
+    assert {*files.values()} == {b"listed", PHOTO}
+    world.power_off(world.ledger)
+    assert (await get_all(it, *backup, home=new))[2] == files, "silence does not move it to earlier/"
 
 
 async def the_ledger_goes_away_before_the_catalog_is_extended(world):

@@ -118,7 +118,7 @@ async def get_all(
             found.gaps.append(Gap("the catalog", NotFoundError(why)))
         _add_problems(result, found)
         result.warnings += [NO_LEDGER] * sessions.is_ledger_silent
-        if not (result.missing or result.uncertain):
+        if not (result.missing or result.uncertain or sessions.is_ledger_silent):  # or unlisted puts would count as removed
             await writer.on_disk(collection.set_aside_the_rest)
         await writer.on_disk(collection.write_index, _summary(config.network, found, result) | {"folders": writer.folders})
     return result
