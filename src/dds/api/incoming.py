@@ -21,6 +21,7 @@ from dds.api import unstored
 from dds.api.arguments import Options
 from dds.api.checking import PATH, RULES, ArgumentError, argument, wrong_type
 from dds.primitives.errors import DiskFullError, InputError, StorageError
+from dds.primitives.text import valid_name
 from dds.primitives.units import MIB
 from dds.runtime.tasks import finished
 from dds.storage.disk.fileops import disk_errors
@@ -63,8 +64,8 @@ def file_name(name: str) -> str:
 
 
 def history_name(source: Source, name: str) -> str:
-    """For a path, `name` is that of a history. Other sources have none."""
-    return name if isinstance(source, str | os.PathLike) else ""
+    """Other sources than paths may have any name that a file could have."""
+    return name if isinstance(source, str | os.PathLike) else valid_name(name)
 
 
 def options_for(source: Source, options: Options) -> Options:

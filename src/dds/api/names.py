@@ -137,7 +137,7 @@ async def link_of(client: ClientSession, text: str, at: When | None, use: Use | 
 
     if at is not None:
         found = await find(client, text, at, use)
-    elif is_name(text) and (known := await _find(client, text, None, use)) and (known.named.history or known.named.is_site):
+    elif is_name(text) and (known := await _find(client, text, None, use)) and known.named.is_resolved_without_time:
         found = known
     else:
         return None

@@ -62,7 +62,7 @@ class Storing(Reading):
         text}. Returns once the network has it.
 
         Args:
-            name: what `list` calls bytes or a stream; for a path, the history to continue or start.
+            name: the history to continue or start. Earlier versions stay until they are removed.
             allow_empty: store a path without data even if its last version had some.
             max_cost: the most to pay, as a string in tokens ("0.5") or an integer in base units (`Quote.cost`). Without it,
                 a paid put needs accept_quotes in config.toml.

@@ -1,8 +1,8 @@
 """Says which versions a name of this home means, for every front end. It reads only the catalog; versions.py adds sites.
 typed_names.py turns a local path into a name first.
 
-A name means its history. An object without one, such as a stream, is a history of one version. A name that several of these
-have is refused, never guessed. Source: docs/manual/storing.md, "Versions".
+A name means its history, or else the objects without one, as versions in the order of their puts. A name that several
+histories have is refused, never guessed. Source: docs/manual/storing.md, "Versions".
 """
 
 from __future__ import annotations
@@ -17,10 +17,11 @@ from dds.client.links import is_plain_name, parse_link
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.text import printable, valid_name
-from dds.protocol.histories import LABEL_MARK, Version, labels_of, source_text, with_runs
+from dds.protocol.histories import LABEL_MARK, Version, histories_of, labels_of, name_id, source_text, with_runs
 from dds.protocol.references import SHARE_PREFIX, SITE_PREFIX, Role
 from dds.runtime.dates import date_text, date_texts
 from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.wire.histories import Run, VersionNote
 
 if TYPE_CHECKING:
     from dds.primitives.time_span import Span
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
 
 RIVALS_SHOWN_MAX: Final = 5
 NAME_CHARS_SHOWN_MAX: Final = 80
+UNNAMED: Final = ("-", "bytes", "files")  # what standard input, bytes and dicts are listed as if they have no name
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +58,11 @@ class Named:
     def contents(self) -> list[CID]:
         """The newest first. Two versions may be one object."""
         return list(dict.fromkeys(each.content for each in self.versions))
+
+    @property
+    def is_resolved_without_time(self) -> bool:
+        """A program may name bytes after its visitors' files, so a visitor's text must not lead to them."""
+        return self.is_site or (self.history is not None and any(note.places for _, note in self.history.versions))
 
     def at(self, when: Span | None) -> NamedVersion:
         """The version that was the newest at that time, or is now. Raises InputError if all are younger."""
@@ -192,9 +199,7 @@ def look_up(catalog: Catalog, name: str, namesakes: Sequence[ContentNote] | None
     """
     if not name:
         return None
-    histories = catalog.histories.named(name)
-    versions = {each.content for history in histories for each in history.versions}
-    others = [note for note in (catalog.called(name) if namesakes is None else namesakes) if note.cid not in versions]
+    histories, others = histories_named(catalog, name, namesakes)
     if len(histories) + len(others) > 1:
         raise ambiguous(name, histories, others)
     if histories:
@@ -203,6 +208,39 @@ def look_up(catalog: Catalog, name: str, namesakes: Sequence[ContentNote] | None
         size_bytes = (catalog.care.private(note.cid) or note).size_bytes
         return Named(name, name, [NamedVersion(note.cid, note.put_ms, size_bytes)])
     return None
+
+
+def plain_note(catalog: Catalog, content: CID, history: bytes, name: str, put_ms: int) -> VersionNote:
+    """For a listed object or a post."""
+    known = catalog.care.private(content) or catalog.content(content) or catalog.posts.get(content)
+    size_bytes, is_folder = (0, False) if known is None else (known.size_bytes, known.kind == "directory")
+    return VersionNote(history, name, put_ms, (Run(put_ms),), size_bytes=size_bytes, is_folder=is_folder)
+
+
+def histories_named(
+    catalog: Catalog, name: str, namesakes: Sequence[ContentNote] | None = None
+) -> tuple[list[History], list[ContentNote]]:
+    """Also returns the objects of that name that are in none of them. Objects without a note, as earlier releases have left
+    named bytes, count as versions unless a path's history has the name or their order is unknown.
+    """
+    histories, own = catalog.histories.named(name), name_id(name)
+    versions = [each for history in histories for each in history.versions]
+    noted = {each.content for each in versions}
+    others = [note for note in (catalog.called(name) if namesakes is None else namesakes) if note.cid not in noted]
+    is_own = name not in UNNAMED and all(each.id == own and each.last_backup is None for each in histories)
+    if not (is_own and others and len(versions) + len(others) > 1) or any(
+        note.role.is_exclusive or "/" in name for note in others
+    ):
+        return histories, others
+    places = catalog.lookup([note.cid for note in others])  # posts that were packed together have one date, and lie in order
+    order = {note.cid: (note.put_ms, places[note.cid].entry if note.cid in places else 0) for note in others}
+    if len(set(order.values())) < len(order):
+        return histories, others
+    put_ms = max(note.put_ms for note in others) + 1
+    for content in sorted(order, key=order.__getitem__, reverse=True):
+        put_ms = min(order[content][0], put_ms - 1)
+        versions.append(Version(content, plain_note(catalog, content, own, name, put_ms)))
+    return histories_of(versions), []
 
 
 def look_up_path(catalog: Catalog, text: str) -> tuple[Named, str] | None:
@@ -224,7 +262,7 @@ def removal_of(catalog: Catalog, histories: Sequence[Named], which: Which) -> tu
     Raises:
         InputError: a history has several versions, and `which` selects neither one nor all.
     """
-    chosen: dict[tuple[bytes, int], set[bytes]] = {}  # by a note's key: the sources that lose it
+    chosen: dict[tuple[CID, bytes, int], set[bytes]] = {}  # by object and note's key: the sources that lose it
     for named in histories:
         assert named.history is not None
         if which.at is None and not which.all_versions and len(named.contents) > 1:
@@ -232,22 +270,24 @@ def removal_of(catalog: Catalog, histories: Sequence[Named], which: Which) -> tu
             raise InputError(f"{shown(named.label)} has {len(named.versions):,} versions, so nothing was removed", hint=hint)
         sources = [named.history.source] if named.history.source else named.history.by_source
         for each in named.versions if which.at is None else [named.at(which.at)]:
-            chosen.setdefault((named.history.id, each.put_ms), set()).update(source.id for source in sources)
-    namesakes = [each for name in dict.fromkeys(named.name for named in histories) for each in catalog.histories.named(name)]
+            chosen.setdefault((each.content, named.history.id, each.put_ms), set()).update(source.id for source in sources)
+    namesakes = [
+        each for name in dict.fromkeys(named.name for named in histories) for each in histories_named(catalog, name)[0]
+    ]
     staying = {
-        note.key: (content, note.name)
+        (content, *note.key): (content, note.name)
         for history in namesakes
         for source, own in history.by_source.items()
         for content, note in own.versions
-        if source.id not in chosen.get(note.key, ())
+        if source.id not in chosen.get((content, *note.key), ())
     }
     kept = set(staying.values())
     names: dict[CID, set[str]] = {}
     repeats = []
     for history in namesakes:
-        for content, note in (each for each in history.versions if each.note.key in chosen):
-            if note.key in staying:
-                runs = [run for run in note.runs if history.source_of(note, run).id in chosen[note.key]]
+        for content, note in (each for each in history.versions if (each.content, *each.note.key) in chosen):
+            if (key := (content, *note.key)) in staying:
+                runs = [run for run in note.runs if history.source_of(note, run).id in chosen[key]]
                 repeats += [Version(content, with_runs(note, runs))] if runs else []
             elif (content, note.name) in kept:
                 repeats.append(Version(content, note))

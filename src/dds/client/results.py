@@ -59,7 +59,7 @@ class PutOptions:
     well_known: bool = False  # include the root's .well-known, as a site does; only with ack "all"
     sized_for: int | None = None  # the new bytes for which a default was chosen; a quote for more may choose again
     is_part: bool = False  # of an upload that is not finished, so it stays a draft; only for a bucket's pack
-    name: str = ""  # of the history that a path's put continues or starts; empty: found from the path. Only with ack "all"
+    name: str = ""  # of the history that it continues or starts; empty: that of its path, if any. Only with ack "all"
     allow_empty: bool = False  # an empty source may follow a version with data
     allow_degraded: bool = False  # the user accepts lastingly less parity, and the use of the room for repair
     retention: Retention | None = None  # makes it a backup, and is recorded with the version; the put itself removes nothing

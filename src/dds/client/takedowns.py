@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from dds.client.links import parse_link
-from dds.client.own_names import SOLE_VERSION, Named, Which, look_up, of_history, removal_of
+from dds.client.own_names import SOLE_VERSION, Named, Which, histories_named, look_up, of_history, removal_of
 from dds.client.read.by_digest import listed_upload, search_file
 from dds.client.replicated.heads.names import STEPS_MAX
 from dds.client.session import ClientSession
@@ -263,7 +263,7 @@ class Targets:
                 raise InputError(f"{site} is the name of a site and of an object", hint=hint)
             if not listed:
                 return await self._site(site)
-        histories = await asyncio.to_thread(catalog.histories.named, name)
+        histories, _ = await asyncio.to_thread(histories_named, catalog, name)
         if histories and not listed:  # a label
             named = replace(of_history(histories[0]), label=name)
             own = await asyncio.to_thread(self._ever_in, histories[0])

@@ -272,6 +272,7 @@ class ContentWriter(Reader):
         from dds.client.write.consent import informed
         from dds.client.write.slow_paths import warn_if_chunking_is_slow
         from dds.content.chunking import FASTCDC
+        from dds.wire.log import LOGGED_CLASS
 
         options = _with_defaults(options)
         confirm = informed(confirm, options)
@@ -293,6 +294,10 @@ class ContentWriter(Reader):
                 checked = await checked_stream(self._catalog, self.network.key, opened, options)
                 attempt, is_grouped = await self._route(checked, options, progress, total_bytes, salt)
                 result = await attempt(confirm)
+                if options.name and result.class_name != LOGGED_CLASS:  # a post is noted with its record
+                    from dds.client.write.named_versions import note_put
+
+                    await asyncio.to_thread(note_put, self._catalog, result.content, options.name, self.network.now_ms())
         return await self._after_put(replace(result, private=options.is_private), is_grouped=is_grouped)
 
     async def _route(

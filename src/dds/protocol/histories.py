@@ -17,7 +17,18 @@ from dds.primitives.cid import CID
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.text import printable
 from dds.protocol.claims import FIRST_SETTINGS, KEEP_ALL, cautious_settings
-from dds.wire.histories import SOURCE_ID_BYTES, Claim, Findings, Place, Retention, Run, Settings, Source, VersionNote
+from dds.wire.histories import (
+    HISTORY_ID_BYTES,
+    SOURCE_ID_BYTES,
+    Claim,
+    Findings,
+    Place,
+    Retention,
+    Run,
+    Settings,
+    Source,
+    VersionNote,
+)
 
 LABEL_MARK: Final = "@"
 LABEL_BYTES: Final = 3  # of the id, in a label
@@ -50,6 +61,11 @@ class Machine(NamedTuple):
     def describe(self, source: Source) -> str:
         """Tells its own source from a clone's, which has the same hostname and path."""
         return source_text(source) + HERE_MARK * source.id.startswith(self.id)
+
+
+def name_id(name: str) -> bytes:
+    """The id of the history that bytes or a stream start. Every home derives the same, so none has to ask first."""
+    return tagged_hash(b"dds/named-history/v1", name.encode())[:HISTORY_ID_BYTES]
 
 
 def source_text(source: Source) -> str:

@@ -51,6 +51,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     private: tuple[bytes, str, int] | None  # salt, and kind and size of the plaintext
     term: QuotedTerm | None = None  # None: from an older release, which promised the anchor's term
     role: tuple[str, str] | None = None  # and owner. None: from an older release, where the name implies them
+    history: bytes = b""  # of named bytes, which every home that reads this notes as a version
 
 
 class Note(msgspec.Struct, frozen=True, array_like=True):

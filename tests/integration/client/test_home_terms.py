@@ -364,16 +364,13 @@ def test_a_removed_segment_is_not_counted_on_by_the_next_put(desk: LedgerDesk, c
         assert catalog.segment(known) is None
 
 
-def test_a_name_that_nothing_or_several_have_is_refused(desk: LedgerDesk, capsys: Capture) -> None:
+def test_a_name_that_nothing_or_several_versions_have_is_not_removed(desk: LedgerDesk, capsys: Capture) -> None:
     content(desk, "one")
     with Catalog(desk.home.catalog_file) as catalog:
         catalog.add_content(ContentNote(cid_of(b"other"), "one", 1, "custom", "file", 1))
-    for name, said in (("one", "2 objects are named one"), ("none", "was not stored from this home")):
+    for name, said in (("one", "one has 2 versions, so nothing was removed"), ("none", "was not stored from this home")):
         assert desk.run("rm", name, "--yes") == exits.BAD_INPUT
         assert said in capsys.readouterr().err
-    assert desk.run("rm", "one", "--yes") == exits.BAD_INPUT
-    newest, oldest = (f"{cid_text(cid_of(name))} (put {date_text(at)})" for name, at in ((b"one", BEGAN_MS), (b"other", 1)))
-    assert f"{newest}, {oldest}" in capsys.readouterr().err
 
 
 def test_what_ends_soon_is_said_in_one_line_and_never_to_machines(desk: LedgerDesk, capsys: Capture) -> None:

@@ -64,7 +64,7 @@ def find_history(catalog: Catalog, path: Path, name: str = "", *, is_backup: boo
         InputError: `name` is invalid, or does not select one history.
     """
     if name:
-        _check_name(name)
+        check_name(name)
     histories, called = catalog.histories, called_name(path)
     found = Continuing(name or called, source_of(path), histories.machine(), histories.source_at(path), SampledSource(path))
     found.namesakes = histories.named(found.name)
@@ -91,7 +91,7 @@ def find_history(catalog: Catalog, path: Path, name: str = "", *, is_backup: boo
     return found
 
 
-def _check_name(name: str) -> None:
+def check_name(name: str) -> None:
     is_plain = name == valid_name(name) == printable(name) and not {"/", os.sep} & set(name) and name not in ("-", ".", "..")
     if not is_plain or len(name.encode()) > NAME_BYTES_MAX:
         raise InputError(

@@ -254,10 +254,11 @@ class Storing(Fitting):
         await self._check_space(source, choice)
         if (job := job_of(source)) is not None:
             job.source_bytes = choice.facts.size_bytes or 0
+        names = [each for each in dict.fromkeys((name, options.name)) if each]
         if not options.private and options.key_of is None:
-            if options.private is None and name and await asyncio.to_thread(care.is_guarded, name):
+            if options.private is None and (guarded := await asyncio.to_thread(lambda: [*filter(care.is_guarded, names)])):
                 raise InputError(
-                    f"{name} was private when this home last put it",
+                    f"{guarded[0]} was private when this home last put it",
                     hint="to publish it, pass --public (in Python: private=False)"
                     if options.version_name
                     else "pass --private or --public (in Python: private=True or False)",
@@ -269,7 +270,8 @@ class Storing(Fitting):
                 "that object is a share, whose readers must not get anything else under its key",
                 hint="omit --key-of (in Python: key_of), or name the original",
             )
-        await asyncio.to_thread(care.guard, name)
+        for each in names:
+            await asyncio.to_thread(care.guard, each)
         keys = Keys(self.network.key.seed, self._catalog.secrets.get)
         private = PrivateSource(source, options, keys, salt, progress, None if job is None else job.keys)
         async with private.prepared(self._home.spool_dir, choice.measured) as encrypted:

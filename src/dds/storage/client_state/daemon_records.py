@@ -224,8 +224,9 @@ class DaemonRecords:
         self._run("recording a private name", lambda: self._db.execute("REPLACE INTO guarded VALUES (?)", (os.fsencode(name),)))
 
     def is_guarded(self, name: str) -> bool:
-        query = "SELECT 1 FROM guarded WHERE name IN (?, ?)"
-        names = os.fsencode(name), os.fsencode(valid_name(name))  # the log of posts has only the second
+        last = "SELECT cid FROM versions WHERE name = ? ORDER BY rowid DESC LIMIT 1"  # earlier releases guarded no --name
+        query = f"SELECT 1 FROM guarded WHERE name IN (?, ?) UNION ALL SELECT 1 FROM privates WHERE cid = ({last})"  # noqa: S608 - our own text
+        names = os.fsencode(name), os.fsencode(valid_name(name)), valid_name(name)  # the log of posts has only the second
         return bool(self._run("looking up a private name", lambda: self._db.execute(query, names).fetchone()))
 
     # Segments whose deduplication fingerprints a put has announced; a repair may announce only these

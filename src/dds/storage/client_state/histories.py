@@ -29,6 +29,7 @@ from dds.wire.catalog import TOMBSTONE_KEY, decode_note, decode_records, encode
 from dds.wire.histories import Run, Source, VersionNote
 
 HOME_ID_BYTES: Final = 8
+RECENT_NOTES_MAX: Final = 64
 TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS versions(cid BLOB, history BLOB, put_ms INT, name TEXT, path BLOB, is_backup INT, note BLOB, "
     "PRIMARY KEY(cid, history, put_ms))",
@@ -126,6 +127,11 @@ class Histories:
         name, mark, _ = text.rpartition(LABEL_MARK)
         namesakes = self._select("v.name = ?", name) if mark else []
         return [part for each in namesakes for part in each.parts if part.full_label == text]
+
+    def recent(self, name: str) -> list[tuple[CID, bytes, int]]:
+        """The object, history and date of the notes of this name that were written last, however many it has."""
+        query = "SELECT cid, history, put_ms FROM versions WHERE name = ? ORDER BY rowid DESC LIMIT ?"
+        return self._db.run("looking up versions", lambda: self._db.execute(query, (name, RECENT_NOTES_MAX)).fetchall())
 
     def repeated_names(self) -> set[str]:
         """At least the names that have several versions, or a backup. It reads no note."""

@@ -190,10 +190,9 @@ def put(
     session = replace(session, quiet=quiet)
     paths = check_paths(paths)
     if name and paths == [STDIN]:
-        raise InputError(
-            "--name names a history of versions, and standard input has none",
-            hint="omit --name and keep the link that is printed; or write the data to a file, and put that with --name",
-        )
+        from dds.client.write.continuing import check_name
+
+        check_name(name)
     if name and len(paths) > 1:
         raise InputError("--name needs one file or directory", hint="put each by itself")
     if name and (ack not in (None, "all") or segment is False):

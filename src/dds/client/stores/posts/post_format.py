@@ -36,6 +36,7 @@ class NewPost:
     post: Post
     manifest: Manifest
     tree: Tree
+    history: bytes = b""  # see `Entry`
 
 
 def make_post(source: Path | KeptSource, options: PutOptions, key: SigningKey, network: str, now_ms: int) -> NewPost | None:

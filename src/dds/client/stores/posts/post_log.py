@@ -49,6 +49,13 @@ class LoggedPost(NamedTuple):
     entry: Entry
     post: Post | None  # None: its holders withhold it
     merged: tuple[Reference, ...] = ()  # the references, if it has several records
+    earlier: tuple[Entry, ...] = ()  # of those that put it before
+
+    @property
+    def versions(self) -> list[Entry]:
+        """The puts that are versions of the names that it still has."""
+        names = {each.name for each in self.references}
+        return [each for each in (*self.earlier, self.entry) if each.history and each.name in names]
 
     @property
     def references(self) -> tuple[Reference, ...]:
@@ -59,7 +66,8 @@ class LoggedPost(NamedTuple):
         if not (merged := united(references)):
             return None
         first = foremost(merged, self.entry.name)
-        return self._replace(entry=replace(self.entry, name=first.name, role=(first.role, first.owner)), merged=merged)
+        entry = self.entry if first.name == self.entry.name else replace(self.entry, history=b"")
+        return self._replace(entry=replace(entry, name=first.name, role=(first.role, first.owner)), merged=merged)
 
     def without(self, names: Collection[str]) -> LoggedPost | None:
         return self.stating(each for each in self.references if each.name not in names)
@@ -107,7 +115,8 @@ def posts_in(key: LogKey, records: Iterable[Logged], catalog: Catalog | None = N
             post = (earlier._replace(position=post.position) if post else earlier).without(note.removed) or post
         elif earlier is not None and post is not None:
             references = [*earlier.references, *post.references]
-            post = post._replace(entry=put_again(earlier.entry, post.entry)).stating(references)
+            post = post._replace(entry=put_again(earlier.entry, post.entry), earlier=(*earlier.earlier, earlier.entry))
+            post = post.stating(references)
         if post is not None and (names := removed.get((note.content, post.entry.put_ms))):
             post = post.without(names)
         if post is not None:

@@ -35,6 +35,7 @@ from dds.client.stores.posts.post_log import LoggedPost
 from dds.client.stores.posts.post_nines import PostNines
 from dds.client.stores.posts.posts import Posts
 from dds.client.write.class_choice import Choice, Explanation
+from dds.client.write.named_versions import history_to_continue, note_version
 from dds.client.write.put_source import Blocks, KeptSource, Source, stated_references
 from dds.client.write.renaming import renaming_notes
 from dds.client.write.stoppable_input import read_ahead
@@ -213,6 +214,9 @@ class Posting:
         earlier = self._catalog.posts.get(post.content)
         notes = renaming_notes(self._catalog, post.content, post.entry.name) if earlier and puts(post.references) else []
         self._catalog.posts.add(post.row)
+        if (entry := post.entry).history:
+            self._posts.note_privates([post])
+            note_version(self._catalog, post.content, entry.history, entry.name, entry.put_ms)
         return notes, 0 if earlier is None else min(earlier.ends_ms, self._term.paid_until_ms)
 
     def _make(self, source: Path | KeptSource, options: PutOptions, now_ms: int) -> NewPost | None:
@@ -224,6 +228,8 @@ class Posting:
             return None
         logged = self._catalog.posts.get(new.manifest.content)
         references = [*(logged.references if logged else ()), *stated_references(source, options)]
+        if options.name:
+            new = replace(new, history=history_to_continue(self._catalog, options.name))
         # A logged post has one owner, so another owner's needs a segment.
         return new if len({(each.role, each.owner) for each in references}) == 1 else None
 
@@ -404,4 +410,5 @@ def _entry(
         private=None if private is None else (private.salt, private.kind, private.size_bytes),
         term=term,
         role=(reference.role, "" if reference.role == Role.UPLOAD else reference.owner),
+        history=new.history,
     )

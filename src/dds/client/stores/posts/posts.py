@@ -32,6 +32,7 @@ from dds.client.stores.posts.post_log import AnchorTerm, LoggedPost, PostLog, la
 from dds.client.stores.posts.post_packs import PostPacks, TopUp
 from dds.client.stores.posts.reading import read_posts
 from dds.client.write.earlier_copy import refer_to
+from dds.client.write.named_versions import note_version
 from dds.ledger_client.spending import separately, spending_limit
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, cid_text
@@ -178,10 +179,21 @@ class Posts:
                 note = ContentNote.of_post(row)
                 catalog.posts.note_packed_elsewhere(row.cid)
                 catalog.add_content(note, TierNote(row.k, row.m))
-        self._note_privates(posts)
-        catalog.posts.replace(end, [*missing, *(each.row for each in posts)], known)
+        self.note_privates(posts)
 
-    def _note_privates(self, posts: Sequence[LoggedPost]) -> None:
+        def write() -> None:
+            seen = {(row.cid, row.put_ms) for row in catalog.posts.unpacked()}
+            catalog.posts.replace(end, [*missing, *(each.row for each in posts)], known)
+            self._note_versions([each for each in posts if (each.content, each.entry.put_ms) not in seen])
+
+        catalog.database.batch("recording posts", write)
+
+    def _note_versions(self, posts: Sequence[LoggedPost]) -> None:
+        versions = ((entry, each.content) for each in posts for entry in each.versions)
+        for entry, content in sorted(versions, key=lambda each: each[0].put_ms):
+            note_version(self._catalog, content, entry.history, entry.name, entry.put_ms, is_last=False)
+
+    def note_privates(self, posts: Sequence[LoggedPost]) -> None:
         catalog = self._catalog
         for each in posts:
             if each.entry.private is not None and catalog.care.private(content := each.content) is None:
@@ -392,6 +404,7 @@ class Posts:
                 await asyncio.to_thread(self._record, found.start, records[-1].position + 1, posts, is_synced, (), found.gaps)
             spent, refused = await self._store_all(posts, begun_end, top_up)
             await asyncio.to_thread(self._pass_mark_on, [each.content for each in posts])
+            await asyncio.to_thread(self._keep_order, posts)
             kept = await self._drop_denylisted(refused, must_empty=bool(without))
             excused = {*without, *(each.content for each in refused)}
             kept += await asyncio.to_thread(self._unstored, records, [each for each in posts if each not in refused], excused)
@@ -423,9 +436,19 @@ class Posts:
         for post in await self._still_to_store(dated) if dated else ():
             by_day[post.entry.ends_ms // ROUNDING_MS].append(post)
         for some in by_day.values():
-            await asyncio.to_thread(self._note_privates, some)
+            await asyncio.to_thread(self.note_privates, some)
             refused += (await self._packs.store(some, lambda amount, term_ms: False))[1]
+        stored = [each for each in dated if each not in refused]
+        await asyncio.to_thread(self._catalog.database.batch, "recording versions", lambda: self._note_versions(stored))
         return refused
+
+    def _keep_order(self, posts: Sequence[LoggedPost]) -> None:
+        """Packing dates them anew. One without a note must not overtake the versions of its name."""
+        histories = self._catalog.histories
+        notes = histories.notes(each.content for each in posts)
+        self._catalog.keep_post_times(
+            each.content for each in posts if not notes[each.content] and histories.recent(each.entry.name)
+        )
 
     def _pass_mark_on(self, posts: Collection[CID]) -> None:
         """`renew --keep` of the log has kept its posts, so it must keep them in their segments too."""
