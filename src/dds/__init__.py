@@ -13,6 +13,7 @@ TYPE_CHECKING = False  # true for type checkers; importing `typing` would take l
 if TYPE_CHECKING:
     from dds.api.backups import BackedUp
     from dds.api.client import Client
+    from dds.api.editing import Edited, Linked
     from dds.api.everything import GetAllResult, get_all
     from dds.api.file import File
     from dds.api.names import Change, Version
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
     from dds.client.results import Progress, UnfinishedPut
     from dds.primitives.errors import (
         ConfigError,
+        ConflictError,
         CorruptError,
         DDSError,
         DiskFullError,
@@ -66,19 +68,69 @@ if TYPE_CHECKING:
 __version__ = "0.4.0"
 
 __all__ = [
-    "AuditProblem", "Audited", "BackedUp", "Change", "Client", "Compacted", "ConfigError", "CorruptError", "DDSError",
-    "DiskFullError", "Endowed", "Entry", "Erased", "File", "FormatError", "GetAllResult", "HomeContent", "InputError",
-    "IntegrityError", "LedgerRefused", "LimitError", "LinkDown", "LocalError", "Moved", "NoEntryError", "NotEnoughFragments",
-    "NotEnoughNodes", "NotFoundError", "PartlyStoredError", "PaymentRequired", "PrivateError", "Progress", "Published", "Quote",
-    "RemoteError", "Removed", "RemovedContent", "Renewed", "Repaired", "Restored", "Shared", "SourceChangedError",
-    "Sponsorship", "Stat", "StorageError", "Stored", "SyncClient", "SyncFile", "UnavailableError", "UnfinishedPut",
-    "UnsupportedVersion", "Version", "__version__", "get_all",
+    "AuditProblem",
+    "Audited",
+    "BackedUp",
+    "Change",
+    "Client",
+    "Compacted",
+    "ConfigError",
+    "ConflictError",
+    "CorruptError",
+    "DDSError",
+    "DiskFullError",
+    "Edited",
+    "Endowed",
+    "Entry",
+    "Erased",
+    "File",
+    "FormatError",
+    "GetAllResult",
+    "HomeContent",
+    "InputError",
+    "IntegrityError",
+    "LedgerRefused",
+    "LimitError",
+    "LinkDown",
+    "Linked",
+    "LocalError",
+    "Moved",
+    "NoEntryError",
+    "NotEnoughFragments",
+    "NotEnoughNodes",
+    "NotFoundError",
+    "PartlyStoredError",
+    "PaymentRequired",
+    "PrivateError",
+    "Progress",
+    "Published",
+    "Quote",
+    "RemoteError",
+    "Removed",
+    "RemovedContent",
+    "Renewed",
+    "Repaired",
+    "Restored",
+    "Shared",
+    "SourceChangedError",
+    "Sponsorship",
+    "Stat",
+    "StorageError",
+    "Stored",
+    "SyncClient",
+    "SyncFile",
+    "UnavailableError",
+    "UnfinishedPut",
+    "UnsupportedVersion",
+    "Version",
+    "__version__",
+    "get_all",
 ]  # fmt: skip
 
 # Searched in this order, the cheapest import first.
 _MODULES = (
     "primitives.errors", "api.results", "api.undo", "api.shares", "api.backups", "client.results", "api.file", "api.client",
-    "api.sync", "api.names", "api.everything",
+    "api.sync", "api.names", "api.everything", "api.editing",
 )  # fmt: skip
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import inspect
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import wraps
 from numbers import Integral, Real
 from pathlib import PurePath
@@ -59,15 +59,17 @@ _AMOUNT: Final = Rule((str, int), "a string or an integer", '"0.5" is in tokens,
 _LIST: Final = Rule((Iterable,), "a list")
 _CHECKED_LATER: Final = Rule((object,), "")
 RULES: Final[dict[str, Rule]] = {
-    **dict.fromkeys(("content", "cid", "within"), _CONTENT),
+    **dict.fromkeys(("content", "cid", "within", "expected"), _CONTENT),
     **dict.fromkeys(("contents", "names"), _SEVERAL),
     **dict.fromkeys(("name", "path", "pattern", "class_name", "dedup", "region", "passphrase", "wait"), _TEXT),
     **dict.fromkeys(("home", "backup", "files"), PATH),
     **dict.fromkeys(("start", "stop", "size", "offset", "whence", "limit", "keep", "ttl_s", "k", "m"), _INTEGER),
     **dict.fromkeys(("max_price", "edge_share"), _INTEGER),
     **dict.fromkeys(("max_cost", "amount"), _AMOUNT),
-    **dict.fromkeys(("edges", "stores", "keys"), _LIST),
+    **dict.fromkeys(("edges", "stores", "keys", "remove"), _LIST),
     **dict.fromkeys(("source", "options", "at", "since", "until", "term", "over", "exclude"), _CHECKED_LATER),
+    "put": Rule((Mapping,), "a dict of paths and their sources", 'for example put={"posts/a.md": b"text"}'),
+    "private": Rule((bool,), "True or False"),
     "out": PATH._replace(hint="to get the bytes, use read() or open()"),
     "grant": Rule((bytes, bytearray), "bytes", 'read the grant\'s file with mode "rb"'),
     "limit_rate": Rule((str, Real), 'bytes per second, or a string such as "2Mbit"'),

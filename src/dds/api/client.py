@@ -8,8 +8,8 @@
 A `content` argument is a ContentID, CONTENTID/PATH (the path is exact), or a URL; to read, the address of a site, a domain
 or an upload's SHA-256 may replace the ContentID (client/link_lookup.py). So may a name of this home's, if `at` selects its
 version (names.py).
-`Client` builds on connection.py, reading.py and storing.py, and adds what keeps, removes and pays for stored content.
-All four are a thin layer over client/session.py; sync.py wraps them for programs without asyncio.
+`Client` builds on connection.py, reading.py, storing.py and editing.py, and adds what keeps, removes and pays for content.
+All are a thin layer over client/session.py; sync.py wraps them for programs without asyncio.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from dds.api.arguments import checked_term
 from dds.api.checking import checking
 from dds.api.connection import silent
 from dds.api.costs import read_consent
+from dds.api.editing import Editing
 from dds.api.names import span_of
 from dds.api.results import (
     Audited,
@@ -38,7 +39,6 @@ from dds.api.results import (
     renewed_of,
     repaired_of,
 )
-from dds.api.storing import Storing
 from dds.api.undo import Removed, RemovedContent, Restored, removed_of, restored_of
 from dds.client.name_uses import ONE_OBJECT, REMOVE, RESTORE
 from dds.client.results import Progress
@@ -52,7 +52,7 @@ from dds.storage.client_state.selection import Selection
 
 
 @checking
-class Client(Storing):
+class Client(Editing):
     """A session with the network: `async with Client() as client`. Its methods may run concurrently."""
 
     # -- terms and removal -------------------------------------------------------------------------------------------------

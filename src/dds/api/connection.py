@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, Self
+from typing import TYPE_CHECKING, Final, Self
 
 from dds.api.checking import checked
 from dds.api.costs import accepting
@@ -25,6 +25,9 @@ from dds.primitives.errors import TOLD, ConfigError, DDSError, InputError, Insuf
 from dds.runtime.workers import Wait, Worker, in_background
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import Home, home_path, setup_hint
+
+if TYPE_CHECKING:
+    from dds.client.edits.editor import Editor
 
 CONNECT_HINT: Final = "run 'dds network join INVITATION' or 'dds devnet up', or name another home: Client(home) or DDS_HOME"
 OVERDUE_EVERY_S: Final = 600.0  # between an open client's looks whether the daily check is overdue
@@ -55,6 +58,7 @@ class Connection:
     """A home and its session with the network."""
 
     _links: LinkLookup  # of the open session
+    _editor: Editor | None
 
     @checked
     def __init__(
@@ -99,7 +103,7 @@ class Connection:
         self._home = Home.open(self._root)
         connect = partial(core.open_client, self._home, region=self._region, grant=self._grant)
         self._core = await self._stack.enter_async_context(when_online(connect, self._wait_ms, logging.getLogger(TOLD).warning))
-        self._links = LinkLookup(self._core)
+        self._links, self._editor = LinkLookup(self._core), None
         self._core.use_leases()
         self._core.network.client.limit_rate(self._bytes_per_s_max)
         try:
@@ -123,6 +127,8 @@ class Connection:
         client, self._core = self._core, None
         try:
             if client is not None and failure is None:
+                if self._editor is not None:
+                    await self._editor.finish()
                 await _catch_up(client)
                 if unsent := await client.send_changes():
                     raise unsent
@@ -140,6 +146,14 @@ class Connection:
         if self._core is None or self._home is None:
             raise InputError("this client is not open in this process", hint="async with Client() as client: ...")
         return self._core, self._home
+
+    def _editing(self) -> Editor:
+        from dds.client.edits.editor import Editor
+
+        if self._editor is None:
+            self._editor = Editor(self._opened()[0])
+            self._stack.push_async_callback(self._editor.close)
+        return self._editor
 
     @asynccontextmanager
     async def _paying(self, max_cost: str | int | None, what: str) -> AsyncIterator[Callable[[Priced], bool]]:

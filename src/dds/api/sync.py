@@ -12,7 +12,7 @@ from __future__ import annotations
 import io
 import os
 import threading
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -22,6 +22,7 @@ from dds.api.arguments import Options
 from dds.api.backups import BackedUp, BackupOptions
 from dds.api.checking import checked, checking
 from dds.api.client import Client
+from dds.api.editing import Edited, EditSource
 from dds.api.loop_thread import LoopThread
 from dds.api.names import Version
 from dds.api.results import (
@@ -229,6 +230,24 @@ class SyncClient:
                 source, name, keep=keep, ttl_s=ttl_s, allow_empty=allow_empty, max_cost=max_cost, progress=progress, **options
             )
         )
+
+    def edit(
+        self,
+        name: str,
+        *,
+        put: Mapping[str, EditSource] | None = None,
+        remove: Iterable[str] = (),
+        erase: bool = False,
+        expected: str | None = None,
+        private: bool | None = None,
+        term: str = "",
+        allow_degraded: bool = False,
+        max_cost: str | int | None = None,
+        progress: Callable[[Progress], None] = lambda _: None,
+    ) -> Edited:
+        """As `Client.edit`; `progress` is called in another thread."""
+        editing = partial(self._client.edit, name, put=put, remove=remove, erase=erase, expected=expected, private=private)
+        return self._run(editing(term=term, allow_degraded=allow_degraded, max_cost=max_cost, progress=progress))
 
     def share(
         self,

@@ -134,11 +134,11 @@ class Lifecycle:
         progress: Callable[[Progress], None],
         releasing: Callable[[], AbstractAsyncContextManager[None]],
         which: Which = every,
-        confirm_repack: Callable[[CompactionResult], bool] = lambda plan: True,
+        confirm_repack: Callable[[CompactionResult], bool] | None = lambda plan: True,
         *,
         is_undoable: bool = False,
     ) -> RemovalPlan:
-        """`releasing` wraps the part that needs the network."""
+        """`releasing` wraps the part that needs the network. Without `confirm_repack`, no repack is considered."""
         queued = await asyncio.to_thread(held_here, self._home, contents)
         held = [each for each in queued if which(each.content, reference_of_held(each))]
         going = {each.content for each in held}
@@ -172,7 +172,7 @@ class Lifecycle:
         progress: Callable[[Progress], None],
         put_again: Sequence[HeldPut],
         which: Which = every,
-        confirm_repack: Callable[[CompactionResult], bool] = lambda plan: True,
+        confirm_repack: Callable[[CompactionResult], bool] | None = lambda plan: True,
         *,
         is_undoable: bool = False,
     ) -> RemovalPlan:
@@ -189,7 +189,7 @@ class Lifecycle:
             gone = await asyncio.to_thread(lambda: [cid for cid in own if not self._catalog.references(cid)])
             for line in await stop_removed(ledger, self.network.key, gone):
                 told.warning("%s", line)
-        if plan.shared and self._home.client_config().auto_compact:
+        if plan.shared and confirm_repack is not None and self._home.client_config().auto_compact:
             near = {segment for note in chosen for segment in found.needs.get(note.cid, ())}
             versions = await asyncio.to_thread(self._catalog.histories.notes, contents)
             is_retention = any(note.is_forgotten for notes in versions.values() for note in notes)  # nobody waits for it

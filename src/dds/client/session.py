@@ -363,6 +363,7 @@ class ClientSession(ContentWriter):
         confirm_repack: Callable[[CompactionResult], bool] = lambda plan: True,
         is_undoable: bool = False,
         must_be_undoable: bool = False,
+        compacts: bool = True,
     ) -> RemovalPlan:
         """Stop paying for objects and remove them from this home. Data that its other objects need stays paid, and is compacted
         if that saves money; a failed compaction is only reported in the result. `which` selects the references to remove;
@@ -377,9 +378,8 @@ class ClientSession(ContentWriter):
         self.network.require_ledger()
 
         async def remove_stored(stored: Sequence[CID], confirm: Callable[[RemovalPlan], bool]) -> RemovalPlan:
-            return await self._own_terms().remove(
-                stored, confirm, progress, self.catalog_sync.releasing, which, confirm_repack, is_undoable=is_undoable
-            )
+            releasing, repack = self.catalog_sync.releasing, confirm_repack if compacts else None
+            return await self._own_terms().remove(stored, confirm, progress, releasing, which, repack, is_undoable=is_undoable)
 
         if await self._log.involves(contents):
             return await self.posts.remove(

@@ -28,9 +28,10 @@ from dds.client.session import ClientSession
 from dds.client.shared_version import UNNAMED, Asked, SharedVersion, checked_version
 from dds.client.typed_names import stored_name
 from dds.client.write.consent import informed
+from dds.client.write.loop_reads import Counts
 from dds.client.write.private import encrypted_dag_max
 from dds.client.write.put_source import KeptSource
-from dds.client.write.share_source import Counts, ShareSource
+from dds.client.write.share_source import ShareSource
 from dds.content.block import Ref
 from dds.content.nodes import FileNode, SymlinkNode, parse_node
 from dds.erasure.geometry import Geometry

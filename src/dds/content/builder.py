@@ -106,6 +106,17 @@ class FileBuilder:
         cid = self._out.take(leaf) if isinstance(self._out, PostOrder) else self._out.emit(b"", RAW)
         self._levels[0].append(Built(cid, leaf.size_bytes, chunk_bytes))
 
+    def add_subtree(self, built: Built, level: int, emit: Callable[[], object]) -> None:
+        """Append a finished subtree with `level` levels above its chunks. `emit` passes its blocks on in their turn."""
+        self._levels += [[] for _ in range(len(self._levels), level + 1)]
+        for lower in range(level):
+            if self._levels[lower]:
+                self._close(lower, NO_METADATA)
+        self._close_full(level)
+        emit()
+        self._levels[level].append(built)
+        self._close_full(level)
+
     def finish(self) -> Built:
         """Return the root, which is the leaf itself for a single chunk, and an empty leaf for an empty file."""
         level = 0
@@ -120,8 +131,7 @@ class FileBuilder:
                 self._close(level, NO_METADATA if higher else self._metadata or NO_METADATA)
             level += 1
 
-    def _close_full(self) -> None:
-        level = 0
+    def _close_full(self, level: int = 0) -> None:
         while self._is_full(self._levels[level]):
             self._close(level, NO_METADATA)
             level += 1

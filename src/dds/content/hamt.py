@@ -86,27 +86,33 @@ class ShardBuilder:
         del self._names[at], self._keys[at]
 
     def finish(self, metadata: Metadata = NO_METADATA) -> Built:
-        return self._emit(self._open.pop(), metadata)
+        return emit_shard(self._out, self._open.pop(), metadata)
 
     def _close(self) -> None:
-        built = self._emit(self._open.pop())
+        built = emit_shard(self._out, self._open.pop())
         bucket, self._path = self._path[-1], self._path[:-1]
         self._link(bucket, b"", built)
 
     def _link(self, bucket: int, name: bytes, child: Built) -> None:
-        self._open[-1].append((bucket, encode_entry(child.cid, b"%02X%s" % (bucket, name), child.tsize), child.tsize))
+        self._open[-1].append(shard_link(bucket, name, child))
 
-    def _emit(self, links: list[_Link], metadata: Metadata = NO_METADATA) -> Built:
-        bits = sum(1 << bucket for bucket, _, _ in links)
-        data = UnixFSData(
-            DataType.HAMT_SHARD,
-            data=bits.to_bytes((bits.bit_length() + 7) // 8, "big"),
-            hash_type=MURMUR3_X64_64,
-            fanout=FANOUT,
-            metadata=metadata,
-        )
-        block = b"".join([link for _, link, _ in links]) + encode_node(PBNode((), encode_unixfs(data)))
-        return Built(self._out.emit(block, DAG_PB), len(block) + sum([tsize for _, _, tsize in links]), 0)
+
+def shard_link(bucket: int, name: bytes, child: Built) -> _Link:
+    """Without a name, it leads to a shard of the next level."""
+    return bucket, encode_entry(child.cid, b"%02X%s" % (bucket, name), child.tsize), child.tsize
+
+
+def emit_shard(out: Output, links: list[_Link], metadata: Metadata = NO_METADATA) -> Built:
+    bits = sum(1 << bucket for bucket, _, _ in links)
+    data = UnixFSData(
+        DataType.HAMT_SHARD,
+        data=bits.to_bytes((bits.bit_length() + 7) // 8, "big"),
+        hash_type=MURMUR3_X64_64,
+        fanout=FANOUT,
+        metadata=metadata,
+    )
+    block = b"".join([link for _, link, _ in links]) + encode_node(PBNode((), encode_unixfs(data)))
+    return Built(out.emit(block, DAG_PB), len(block) + sum([tsize for _, _, tsize in links]), 0)
 
 
 def _shared(one: bytes, other: bytes) -> int:

@@ -245,6 +245,15 @@ class Encrypting:
         sizes = [each + PIECE_EXTRA_BYTES for each in leaves.sizes]
         self._defer_all(leaves.cids, sizes, lambda at: self._cipher.encrypt(leaves.block(at)))
 
+    def skip(self, lengths: bytes, size_bytes: int) -> None:
+        """Count blocks whose pieces the caller writes itself, from `Table.pieces`."""
+        self._lengths += lengths
+        self._tsize += size_bytes
+
+    @property
+    def position(self) -> int:
+        return self._tsize
+
     def finish(self, root: CID, name: bytes, salt: bytes = b"") -> None:
         """Write the padding, table and footer. Browsers derive a single file's type from the root's `name`."""
         count = len(self._lengths) // TAIL.size
@@ -298,6 +307,7 @@ class Table:
         if len(lengths) != count * TAIL.size or root not in (cid_from_digest(root[-32:], codec) for codec in (RAW, DAG_PB)):
             raise _malformed("its table is truncated or has no root")
         self._ends = array("Q", accumulate((length for (length,) in TAIL.iter_unpack(lengths)), initial=0))
+        self._lengths = lengths
         self.name = table[_HEAD.size : _HEAD.size + name_bytes]
         self.root = Ref(CID(root), 0, self._ends[-1])
 
@@ -312,6 +322,14 @@ class Table:
         if not 0 < at < len(ends) or ends[at] != ref.end or ends[at] - ends[at - 1] > min(ref.bytes_max, BLOCK_BYTES_MAX):
             raise _malformed("a link points to a missing block")
         return ends[at - 1] + (at - 1) * PIECE_EXTRA_BYTES, ends[at] + at * PIECE_EXTRA_BYTES
+
+    def pieces(self, start: int, end: int) -> tuple[int, int, bytes]:
+        """The byte range in the file of the blocks between two positions, and their part of the table. Raises FormatError."""
+        first, stop = bisect_left(self._ends, start), bisect_left(self._ends, end)
+        if stop == len(self._ends) or (self._ends[first], self._ends[stop]) != (start, end):
+            raise _malformed("a link points to a missing block")
+        lengths = self._lengths[first * TAIL.size : stop * TAIL.size]
+        return start + first * PIECE_EXTRA_BYTES, end + stop * PIECE_EXTRA_BYTES, lengths
 
     def blocks_below(self, ref: Ref) -> int:
         """The number of non-empty blocks in this subtree, repeats included."""

@@ -15,7 +15,7 @@ from dds.wire.segment import EncodingRecord, IndexEntry
 
 def rows_of(bits: int) -> list[int]:
     """The numbers of the bits that are set, ascending: a segment has at most 4,096 rows."""
-    return [at for at in range(bits.bit_length()) if bits >> at & 1]
+    return [at for at, bit in enumerate(reversed(f"{bits:b}")) if bit == "1"]
 
 
 def stripe_shares(record: EncodingRecord, used: Iterable[IndexEntry]) -> list[int]:

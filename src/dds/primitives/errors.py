@@ -120,6 +120,12 @@ class OverLimit(InputError):
     code = "over-limit"
 
 
+class ConflictError(InputError):
+    """The newest version is not the one that a conditional edit expects. `fields["newest"]` is its ContentID."""
+
+    code = "conflict"
+
+
 class PrivateError(InputError):
     code = "private"
 

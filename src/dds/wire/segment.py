@@ -13,7 +13,9 @@ k x slot bytes. Because the index lies in the data space, whoever can read a seg
 from __future__ import annotations
 
 import struct
+from array import array
 from dataclasses import dataclass, field
+from operator import itemgetter
 from typing import NamedTuple
 
 from dds.primitives.cid import CID, cid_from_bytes
@@ -40,6 +42,7 @@ CODEC_ZSTD = 1  # the stored bytes are one zstd frame of the block's bytes
 _INDEX_MAGIC = b"DDSI\x01\x00"
 _INDEX_HEAD = struct.Struct(">6sI")
 _ROW = struct.Struct(">36sQIIB")
+_SIZES = {True: struct.Struct(">44xI5x"), False: struct.Struct(">48xIx")}  # of a row: the stored one, or the raw one
 _FRAGMENT = struct.Struct(">32sQHI")
 FRAGMENT_RECORD_BYTES = _FRAGMENT.size
 INDEX_ROW_BYTES = _ROW.size
@@ -67,6 +70,16 @@ def encode_index(entries: list[IndexEntry]) -> bytes:
 def index_cids(raw: bytes) -> list[CID]:
     """Only the CIDs of an index that is known to be valid."""
     return [row[0] for row in _ROW.iter_unpack(raw[INDEX_HEAD_BYTES:])]
+
+
+def index_entry(raw: bytes, row: int) -> IndexEntry:
+    """One row of such an index."""
+    return IndexEntry(*_ROW.unpack_from(raw, INDEX_HEAD_BYTES + row * INDEX_ROW_BYTES))
+
+
+def index_sizes(raw: bytes, *, stored: bool) -> array[int]:
+    """The stored or the raw sizes in such an index."""
+    return array("I", map(itemgetter(0), _SIZES[stored].iter_unpack(raw[INDEX_HEAD_BYTES:])))
 
 
 def decode_index(raw: bytes) -> list[IndexEntry]:

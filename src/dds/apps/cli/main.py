@@ -41,7 +41,7 @@ _EPILOG: Final = "\n\n".join(
 )
 DAILY: Final = ("status", "put", "backup", "publish", "get", "list", "rm")
 SECTIONS: Final = {  # the headings of `dds --help-all`
-    "Transfer": ("put", "backup", "publish", "share", "get", "ls", "cid", "import", "export", "gateway", "s3", "cache"),
+    "Transfer": ("put", "backup", "publish", "edit", "share", "get", "ls", "cid", "import", "export", "gateway", "s3", "cache"),
     "Your content": (
         "list",
         "versions",
@@ -70,6 +70,7 @@ COMMANDS: Final = {
     "put": "content.put",
     "backup": "content.backup",
     "publish": "content.publish",
+    "edit": "content.edit",
     "share": "content.share",
     "get": "content.get",
     "import": "content.car",

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import lru_cache
 
 from dds.erasure.layout import Layout
+from dds.erasure.savings import rows_of
 from dds.primitives.cid import CID
 from dds.primitives.errors import FormatError
 from dds.primitives.ids import FragmentRoot, NodeID, SegmentID
@@ -118,11 +119,20 @@ _verified_once = lru_cache(KEPT_RECORDS_MAX)(_verified)  # each post of a pack c
 def stripes_of(segment: Segment, entries: set[int]) -> set[int]:
     """Return the stripes that hold these entries and the segment's index."""
     assert segment.entries is not None
-    record, layout = segment.record, Layout.of(segment.record)
-    ranges = layout.locate(record.index_offset, record.data_bytes)
     firsts = sorted(row for row in entries if row - 1 not in entries)
     lasts = sorted(row for row in entries if row + 1 not in entries)
+    return _stripes(segment.record, segment.entries.__getitem__, firsts, lasts)
+
+
+def stripes_of_mask(record: EncodingRecord, entry_at: Callable[[int], IndexEntry], bits: int) -> set[int]:
+    """The same for a bit mask of rows. It looks only at the ends of their runs."""
+    return _stripes(record, entry_at, rows_of(bits & ~(bits << 1)), rows_of(bits & ~(bits >> 1)))
+
+
+def _stripes(record: EncodingRecord, entry_at: Callable[[int], IndexEntry], firsts: list[int], lasts: list[int]) -> set[int]:
+    layout = Layout.of(record)
+    ranges = layout.locate(record.index_offset, record.data_bytes)
     for first, last in zip(firsts, lasts, strict=True):  # consecutive rows are contiguous
-        end = segment.entries[last]
-        ranges += layout.locate(segment.entries[first].offset, end.offset + end.stored_bytes)
+        end = entry_at(last)
+        ranges += layout.locate(entry_at(first).offset, end.offset + end.stored_bytes)
     return {at.stripe for at in ranges}

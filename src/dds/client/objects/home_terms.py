@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Found, Resolver, own_manifest
-from dds.client.discovery.segments import Segment, open_segment, stripes_of
+from dds.client.discovery.segments import Segment, open_segment, stripes_of_mask
 from dds.client.discovery.upkeep import upkeep
 from dds.client.objects.shares import origin_of
 from dds.client.payment.books import read_books
@@ -25,7 +25,6 @@ from dds.client.read.content_stat import Usage
 from dds.client.read.fetcher import Fetcher
 from dds.client.read.logged import check_packed
 from dds.erasure.geometry import SHARES_CONTRACT, contract_class
-from dds.erasure.savings import rows_of
 from dds.ledger import rent
 from dds.ledger.records import (
     ROLLBACKS,
@@ -47,6 +46,7 @@ from dds.storage.client_state.selection import Alike
 from dds.storage.client_state.term_records import Kept, Need, RenewalState
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.manifest import Manifest, SegmentRow
+from dds.wire.segment import EncodingRecord, index_entry, segment_id_of
 
 SINGLE_LOOKUPS_MAX: Final = 10_000  # objects
 MANIFESTS_AT_ONCE: Final = 32
@@ -181,8 +181,12 @@ async def _need(network: Network, catalog: Catalog, blocks: ContentBlocks, row: 
 def need_of(segment: Segment, bits: int) -> Need:
     """Return the stripes that hold the index rows in the bit mask `bits`."""
     assert segment.entries is not None
-    stripes = stripes_of(segment, {row for row in rows_of(bits) if row < len(segment.entries)})
-    shapes = [segment.record.stripes[stripe] for stripe in stripes]
+    rows = bits & (1 << len(segment.entries)) - 1
+    return _need_in(segment.record, stripes_of_mask(segment.record, segment.entries.__getitem__, rows))
+
+
+def _need_in(record: EncodingRecord, stripes: set[int]) -> Need:
+    shapes = [record.stripes[stripe] for stripe in stripes]
     return Need(sum(1 << each for each in stripes), max(each.k for each in shapes), max(each.k + each.m for each in shapes))
 
 
@@ -196,6 +200,15 @@ def remembered_segment(catalog: Catalog, segment_id: SegmentID, network: str) ->
     return segment
 
 
+def cached_stripes(catalog: Catalog, network: str, segment_id: SegmentID, bits: int) -> tuple[EncodingRecord, set[int]] | None:
+    """The stripes of a segment in the catalog that hold these rows. It decodes only the rows at the ends of runs."""
+    cached = catalog.segment(segment_id)
+    segment = None if cached is None else open_segment(cached.encoding_raw, segment_id, network)
+    if cached is None or segment is None or segment_id_of(cached.index_raw) != segment_id:
+        return None
+    return segment.record, stripes_of_mask(segment.record, partial(index_entry, cached.index_raw), bits)
+
+
 def note_put(catalog: Catalog, network: str, manifest: Manifest, ends_ms: int | None) -> None:
     """Record a new object's stripes and, if it is paid for, its end date, without using the network. The stripes of a large
     manifest with separate sections are read on first use.
@@ -206,9 +219,8 @@ def note_put(catalog: Catalog, network: str, manifest: Manifest, ends_ms: int | 
         return
     usage = Usage()
     usage.add(manifest.body)
-    segments = {segment_id: remembered_segment(catalog, segment_id, network) for segment_id in usage.bits}
-    needs = {each: need_of(segment, usage.bits[each]) for each, segment in segments.items() if segment is not None}
-    if len(needs) == len(segments):
+    needs = {at: _need_in(*each) for at, bits in usage.bits.items() if (each := cached_stripes(catalog, network, at, bits))}
+    if len(needs) == len(usage.bits):
         catalog.terms.set_needs(manifest.content, needs)
 
 

@@ -75,7 +75,7 @@ class MemoryCache:
         try:
             blocks = dict(zip((ref.cid for ref in refs), await fetch(refs), strict=True))
             for cid, block in blocks.items():
-                self._keep(cid, block)
+                self.keep(cid, block)
             return blocks
         finally:
             for ref in refs:
@@ -86,9 +86,9 @@ class MemoryCache:
         block = self._blocks.get(cid)
         if block is None and cid in self._pinned:
             block = self._pinned[cid][1]
-            self._keep(cid, block)
+            self.keep(cid, block)
         return block
 
-    def _keep(self, cid: CID, block: bytes) -> None:
+    def keep(self, cid: CID, block: bytes) -> None:
         if len(block) <= self._bytes_max:
             self._blocks[cid] = block

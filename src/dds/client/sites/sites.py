@@ -12,7 +12,7 @@ from contextlib import aclosing, closing, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from msgspec import structs
 
@@ -30,6 +30,7 @@ from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.session import ClientSession
 from dds.client.sites.address_quote import address_until_ms, with_address
 from dds.client.sites.delegation import claim, require_address
+from dds.client.sites.dropping import Dropped, remove_dropped
 from dds.client.sites.endowed_term import (
     copies_kept,
     endowed_among,
@@ -46,7 +47,6 @@ from dds.client.sites.site_head import (
     anchors_of,
     change_site,
     find_site,
-    note_rollbacks,
     read_head,
     require_published,
     require_unrevoked,
@@ -62,7 +62,7 @@ from dds.primitives.errors import DDSError, InputError, InsufficientBalance, Lim
 from dds.primitives.ids import SegmentID
 from dds.primitives.ipns_names import ed25519_public
 from dds.protocol.quote import parse_term
-from dds.protocol.references import SITE_PREFIX, Reference, Role, address_of, version_of
+from dds.protocol.references import SITE_PREFIX, Role, address_of, version_of
 from dds.protocol.replacement import paying
 from dds.protocol.terms import LedgerSnapshot, paid_until_ms
 from dds.runtime.dates import date_text
@@ -84,6 +84,7 @@ if TYPE_CHECKING:
 CATALOG_PREFIX: Final = SITE_PREFIX  # marks versions that retention may remove
 TERM_SLACK_MS: Final = 3_600_000  # terms are whole epochs, so equal ones may end an epoch apart
 ABANDONED_MS: Final = 24 * 3_600_000  # until then, an unlisted version may belong to a running publication
+ABANDONED_BY_EDITS_MS: Final = 600_000  # a site that is edited has many, which other homes have stored
 COPIES_MAX: Final = 16  # of the live version, whose dates are compared
 COPIES_PATIENCE_S: Final = 5.0
 
@@ -113,6 +114,15 @@ class Publication:
     warned: list[str] = field(default_factory=list)  # those of the notes that were logged before the quote
     removal: RemovalPlan | None = None  # of `removed`
     withdraws: bool = False  # the caller has lowered `keep`, or asked for this version alone
+
+
+class Editing(Protocol):
+    """A version that is made from the newest one, and must not follow any other (edits/targets.py)."""
+
+    abandoned: list[PutResult]
+    drop: Callable[[Dropped], None]
+
+    def has_happened(self, head: SiteHead, added: History) -> bool: ...
 
 
 def site_of(name: str, head: SiteHead) -> Site:
@@ -213,27 +223,59 @@ async def publish(
         raise InputError(f"a site keeps 1 to {KEEP_MAX} versions, not {keep}")
     if ttl_s is not None and not 1 <= ttl_s <= TTL_S_MAX:
         raise InputError(f"the TTL of a site is 1 to {TTL_S_MAX} seconds, not {ttl_s}")
+    head = await begin_publication(client, name)
+    replaced = CID(head.history.versions[0].content) if head.history.versions else None
+    may_be_empty = allow_empty or replaced is None or not head.history.versions[0].size_bytes
+
+    async def store(until_ms: int, ask: Confirm) -> PutResult:
+        following = replace(options, previous=replaced, until_ms_min=until_ms, allow_empty=allow_empty)
+        stored = await _store(client, source, name, following, progress, ask, may_be_empty=may_be_empty)
+        if index:
+            await client.index(stored.content)
+        return stored
+
+    copies = partial(copies_kept, client.catalog, source, options, keep or head.history.keep)
+    return await publish_version(client, name, head, store, options, confirm, copies=copies, keep=keep, ttl_s=ttl_s)
+
+
+async def begin_publication(client: ClientSession, name: str, *, refresh: bool = True) -> SiteHead:
+    """Find the head that this key may publish to. `refresh`: read the catalog first. Raises InputError, and as `find_site`."""
     if (only := build_site_of(client.home)) not in ("", name):
         raise InputError(f"this build key publishes only the site {only}, not {name}", hint=f"pass --name {only}")
-    await client.refresh_catalog()
+    if refresh:
+        await client.refresh_catalog()
     head = require_unrevoked(await find_site(client, name), name)
     require_address(client, head.delegation)
     await _use_build_catalog(client, head)
-    replaced = CID(head.history.versions[0].content) if head.history.versions else None
-    may_be_empty = allow_empty or replaced is None or not head.history.versions[0].size_bytes
+    return head
+
+
+def as_version(options: PutOptions, name: str) -> PutOptions:
+    return replace(options, version_name=CATALOG_PREFIX + name, role=Role.VERSION, owner=name)
+
+
+async def publish_version(
+    client: ClientSession,
+    name: str,
+    head: SiteHead,
+    store: Callable[[int, Confirm], Awaitable[PutResult]],
+    options: PutOptions,
+    confirm: Confirm,
+    *,
+    copies: Callable[[], int] = lambda: 1,
+    keep: int | None = None,
+    ttl_s: int | None = None,
+    editing: Editing | None = None,
+) -> Publication:
+    """`store` stores it at least until a date. `copies`: see `copies_kept`. Raises as `publish`."""
     allowed = await spendable()  # before the quote's own limit opens, which is 0 until it is accepted
     with metered() as spent, nullcontext(accept) if confirm is accept else quoted(confirm) as limiting:
 
-        async def store(until_ms: int, ask: Confirm) -> PutResult:
-            following = replace(options, previous=replaced, until_ms_min=until_ms, allow_empty=allow_empty)
-            with_both = await with_address(client, head, options, ask)
-            return await _store(client, source, name, following, progress, with_both, may_be_empty=may_be_empty)
+        async def with_both(until_ms: int, ask: Confirm) -> PutResult:
+            return await store(until_ms, await with_address(client, head, options, ask))
 
-        copies = partial(copies_kept, client.catalog, source, options, keep or head.history.keep)
-        stored, warned = await _store_as_long(client, head, store, limiting, options.term, copies, allowed)
-        if index:
-            await client.index(stored.content)
-        done = await _make_live(client, name, head, stored, options, keep, ttl_s)
+        stored, warned = await _store_as_long(client, head, with_both, limiting, options.term, copies, allowed)
+        done = await _make_live(client, name, head, stored, options, keep, ttl_s, editing)
     if stored.payment is not None:  # add the cost of the address
         ends = await asyncio.to_thread(client.catalog.terms.ends, anchors_of(head))  # shared data may be paid for longer
         until_ms = min([stored.payment.until_ms, *(each.ends_ms for each in ends.values())])
@@ -292,25 +334,29 @@ async def _make_live(
     options: PutOptions,
     keep: int | None,
     ttl_s: int | None,
+    editing: Editing | None,
 ) -> Publication:
     """Pay for the address, and point it at the stored content."""
     replaced, paid = CID(head.history.versions[0].content) if head.history.versions else None, stored.payment
     like = options if paid is None else replace(options, term=str(paid.term_epochs))  # the contract or a rule may have set it
-    first = head.history
+    first = head.record
 
     async def change(head: SiteHead) -> History:
-        if head.history != first:  # the other publication may have dropped this content, and be about to remove it
+        history = structs.replace(head.history, keep=keep or head.history.keep)
+        added = history.with_version(stored.content, stored.content_bytes, client.network.now_ms())
+        if editing is not None and editing.has_happened(head, added):
+            return head.history
+        if head.record != first:  # the other publication may have dropped this content, and be about to remove it
             network = client.network
             await refer_to(network, client.catalog, network.configured_ledger(), stored.content, [version_of(name)])
         await keep_anchors(client, head, like, None if paid is None else await address_until_ms(client, paid))
-        history = structs.replace(head.history, keep=keep or head.history.keep)
-        return history.with_version(stored.content, stored.content_bytes, client.network.now_ms())
+        return added
 
     shorter = []
     if paid is not None and paid.until_ms and replaced not in (None, stored.content):
         assert replaced is not None
         shorter = await _shorter_term(client, name, replaced, paid.until_ms)
-    done = await _switch(client, name, head, change, ttl_s)
+    done = await _switch(client, name, head, change, ttl_s, editing)
     return replace(done, notes=[*shorter, *done.notes])
 
 
@@ -404,8 +450,7 @@ async def _store(
         )
     with suppress(NotFoundError):  # the log has expired
         await client.pack([] if tree is None else [tree.root.cid])  # a post that was put by hand may not be in the catalog yet
-    options = replace(options, version_name=CATALOG_PREFIX + name, role=Role.VERSION, owner=name)
-    return await client.put(source, options, progress, confirm=confirm)
+    return await client.put(source, as_version(options, name), progress, confirm=confirm)
 
 
 def _small_tree(source: Path, options: SourceOptions) -> BuiltTree | None:
@@ -494,7 +539,12 @@ async def _is_kept_by_others(client: ClientSession, head: SiteHead, address: Seg
 
 
 async def _switch(
-    client: ClientSession, name: str, head: SiteHead, change: Callable[[SiteHead], Awaitable[History]], ttl_s: int | None = None
+    client: ClientSession,
+    name: str,
+    head: SiteHead,
+    change: Callable[[SiteHead], Awaitable[History]],
+    ttl_s: int | None = None,
+    editing: Editing | None = None,
 ) -> Publication:
     """Move the head, and remove the versions that the site no longer keeps; if that fails, the publication stands. A version
     that is stored again after the head has moved belongs to a later publication, and stays.
@@ -507,27 +557,27 @@ async def _switch(
         put_ms = {each.cid: each.put_ms for each in await asyncio.to_thread(client.catalog.referred, Role.VERSION, name)}
         return history
 
-    def is_dropped(content: CID, reference: Reference) -> bool:
-        note = client.catalog.content(content) if reference.key == (Role.VERSION, name) else None
-        return note is not None and note.put_ms == put_ms[content]
-
     before, after = await change_site(client, name, head, noting, ttl_s)
     is_new = before.history.versions[:1] != after.history.versions[:1]
     done = Publication(site_of(name, after), is_new, notes=await seal_or_note(client, name, after))
     kept, listed = ({CID(each.content) for each in head.history.versions} for head in (after, before))
-    abandoned_ms = client.network.now_ms() - ABANDONED_MS
-    dropped = [each for each in put_ms if each not in kept and (each in listed or put_ms[each] < abandoned_ms)]
-    if not dropped:
+    listed.update(() if editing is None else (each.content for each in editing.abandoned))
+    abandoned_ms = client.network.now_ms() - (ABANDONED_MS if editing is None else ABANDONED_BY_EDITS_MS)
+    going = {cid: at_ms for cid, at_ms in put_ms.items() if cid not in kept and (cid in listed or at_ms < abandoned_ms)}
+    if not going:
         return done
-    if not await asyncio.to_thread(lambda: all(map(client.catalog.content, kept))):
+    dropped = Dropped(name, going, kept, before.history)
+    if editing is not None:
+        editing.drop(dropped)
+        return done
+    if not await asyncio.to_thread(dropped.is_known, client.catalog):
         note = "old versions stay for now: they may share data with versions from another home"
         return replace(done, notes=[*done.notes, note])
     try:
-        endowed = await endowed_among(client, dropped)
-        plan = await client.remove(dropped, which=is_dropped, is_undoable=True)
-        await note_rollbacks(client, before.history, dropped)
+        endowed = await endowed_among(client, [*going])
+        plan = await remove_dropped(client, [dropped])
     except DDSError as error:
         return replace(done, notes=[*done.notes, f"old versions stay until a later publication: {error.message}"])
     notes = [f"the site has dropped {cid_text(each)}, but its endowment goes on keeping that version" for each in endowed]
-    removed = [each for each in dropped if each not in plan.staying]
+    removed = [each for each in going if each not in plan.staying]
     return replace(done, removed=removed, notes=[*done.notes, *notes], removal=plan)

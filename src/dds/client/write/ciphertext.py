@@ -54,10 +54,18 @@ class Ciphertext:
     def write(self, data: bytes) -> None:
         self._add((b"c" + cid_of(data),), (len(data),), (data,))
 
+    def add_stored(self, built: Built, level: int, emit: Callable[[], object]) -> None:
+        """As `FileBuilder.add_subtree`, for a part of an earlier version. A chunk ended there, so that shows no file's end."""
+        self._flush()
+        self._file.add_subtree(built, level, emit)
+
     def finish(self) -> Built:
+        self._flush()
+        return self._file.finish()
+
+    def _flush(self) -> None:
         while self._at < self._edges[-1]:
             self._cut()
-        return self._file.finish()
 
     def _add(self, names: Iterable[bytes], sizes: Sequence[int], data: Iterable[bytes | Callable[[], bytes]]) -> None:
         self._pieces += map(_Piece, data)

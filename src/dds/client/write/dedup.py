@@ -49,7 +49,7 @@ from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote, Location
 from dds.wire.annotations import Purpose
 from dds.wire.manifest import SegmentRow
-from dds.wire.segment import EncodingRecord, decode_index, encode_index
+from dds.wire.segment import EncodingRecord, encode_index, index_sizes, segment_id_of
 
 log = logging.getLogger(__name__)
 
@@ -151,8 +151,12 @@ class Reuse:
         except (DDSError, TimeoutError) as error:
             log.info("the manifest of the previous version is unavailable: %s", error)
             return
-        known = await asyncio.to_thread(self._catalog.holders, list(usage.rows))
-        new = [Pointer(row, PublisherID(found.manifest.publisher)) for each, row in usage.rows.items() if each not in known]
+        await self.learn([Pointer(row, PublisherID(found.manifest.publisher)) for row in usage.rows.values()])
+
+    async def learn(self, segments: Sequence[Pointer]) -> None:
+        """Add those to the catalog that it lacks, and that pass the checks."""
+        known = await asyncio.to_thread(self._catalog.holders, [each.row.segment_id for each in segments])
+        new = [each for each in segments if each.row.segment_id not in known]
         for at in range(0, len(new), SEGMENTS_LEARNED_AT_ONCE):
             if self._asks():
                 await gather_all([self._learn(each) for each in new[at : at + SEGMENTS_LEARNED_AT_ONCE]])
@@ -179,15 +183,18 @@ class Reuse:
             self._at_end = self._is_last(batch, places, next(reversed(batch.sizes)))
         return places
 
-    async def _from_home(self, batch: Batch) -> dict[CID, BlockPlace]:
-        wanted = list(dict.fromkeys(location.segment_id for location in batch.home.values()))
+    async def usable(self, wanted: Sequence[SegmentID]) -> dict[SegmentID, UsableSegment]:
+        """Return those of the catalog's segments that the put may rely on."""
         await self._stored.hold(wanted)
         if new := [each for each in wanted if each not in self._at_home and not self._stored.has_answer(each)]:
             await self._stored.look_ahead(await asyncio.to_thread(self._likely, new))
         found = await gather_all([self._segment_at_home(segment_id) for segment_id in wanted])
-        usable = {segment_id: known for segment_id, known in zip(wanted, found, strict=True) if known is not None}
+        return {segment_id: known for segment_id, known in zip(wanted, found, strict=True) if known is not None}
+
+    async def _from_home(self, batch: Batch) -> dict[CID, BlockPlace]:
+        usable = await self.usable(list(dict.fromkeys(location.segment_id for location in batch.home.values())))
         for known in usable.values():
-            self._use(known)
+            self.use(known)
         return {
             block: usable[location.segment_id].place(location.entry)
             for block, location in batch.home.items()
@@ -260,10 +267,10 @@ class Reuse:
         for block, known in batch.segments.items():
             task = batch.checks[block]
             if block not in places and (task is None or await task) and not known.given_up:
-                self._use(known)
+                self.use(known)
                 places[block] = known.place(known.segment.by_cid[block])
 
-    def _use(self, known: UsableSegment) -> None:
+    def use(self, known: UsableSegment) -> None:
         segment_id = known.segment_id
         self.rows[segment_id] = SegmentRow(segment_id, known.stored.holders)
         self.geometries[segment_id] = known.geometry
@@ -434,7 +441,7 @@ class Reuse:
         """Load a segment from the catalog, if it is still healthy and at least as redundant as requested."""
         cached = await asyncio.to_thread(self._catalog.segment, segment_id)
         segment = None if cached is None else open_segment(cached.encoding_raw, segment_id, self._network.name)
-        if cached is None or segment is None:
+        if cached is None or segment is None or segment_id_of(cached.index_raw) != segment_id:
             return None
         stored = await self._stored.look(segment_id, cached.holders)
         if await self._follow_move(segment_id, stored):
@@ -458,8 +465,7 @@ class Reuse:
         elif not self._is_strong(segment) or not _is_present_encoding(stored, segment.record):
             self._notes.append(f"an earlier segment has less redundancy than {self._geometry}: its blocks are sent again")
         else:
-            entries = await asyncio.to_thread(decode_index, cached.index_raw)
-            sizes = array("I", (entry.stored_bytes for entry in entries))
+            sizes = index_sizes(cached.index_raw, stored=True)
             geometry = Geometry(segment.record.width - m, m)
             is_ours = is_own(self._network, self._catalog, segment.publisher)
             if is_ours or await asyncio.to_thread(self._catalog.has_checked_parity, segment_id):

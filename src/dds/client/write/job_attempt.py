@@ -14,7 +14,6 @@ from dds.client.write.job import Job
 from dds.client.write.put_segments import KEPT_BYTES_MIN, NewSegments
 from dds.client.write.reuse_paid import pay_for_rows
 from dds.client.write.survey import Survey
-from dds.erasure.savings import rows_of
 
 GROWTH_PART: Final = 100  # a source that has outgrown its quote reserves this part more at first, and then doubles that
 
@@ -46,7 +45,7 @@ class JobAttempt:
             return
         self.job.end_epoch = payment.fix_end()
         if (missing := payment.missing) is not None and missing.reuse_cost and (survey := self.survey) is not None:
-            shared = ((at, set(rows_of(survey.known[at])).difference(copied)) for at, copied in missing.copies.items())
+            shared = ((at, survey.known[at] & ~sum(1 << row for row in copied)) for at, copied in missing.copies.items())
             await pay_for_rows(payment, segments.catalog, segments.network.name, (each for each in shared if each[1]))
 
     def grow(self, needed_bytes: int) -> int:

@@ -139,7 +139,7 @@ def _missing(
     released = {at for at, each in sponsors if each.contract == payment.terms.contract and each.course == Course.LEAVING}
     return Missing(
         packed_bytes=new_bytes,
-        section_bytes=_section_bytes(widths, survey.runs + 2 * sum(map(len, copies.values())), survey.repeats),
+        section_bytes=section_bytes_max(widths, survey.runs + 2 * sum(map(len, copies.values())), survey.repeats),
         repack_bytes=_repack_bytes([(each.data_bytes, each.live_bytes) for each in kept], new_bytes) if is_replacing else 0,
         extended=[each.shapes for at, each in shared.items() if each.blocks and (each.cost or at in released)],
         reuse_cost=sum(each.cost for each in kept),
@@ -163,7 +163,7 @@ def _is_fit(segment: Segment, state: Stored, stored: StoredSegments, catalog: Ca
     )
 
 
-def _section_bytes(widths: Sequence[int], runs: int, repeats: int = 0) -> int:
+def section_bytes_max(widths: Sequence[int], runs: int, repeats: int = 0) -> int:
     """The size of a manifest's sections, given the width of each segment; 0 if it needs none."""
     body_bytes = RUN_BYTES_MAX * (runs + len(widths)) + sum(ROW_BYTES_MAX + width * ID_BYTES for width in widths)
     if body_bytes + 2 * RUN_BYTES_MAX * repeats <= INLINE_BODY_BYTES_MAX:

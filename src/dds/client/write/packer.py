@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import Protocol
+from typing import Final, Protocol
 
 from dds.client.write.repeats import PlacedRun, Repeats
 from dds.content.anchors import find_anchor
@@ -23,8 +23,11 @@ from dds.primitives.cid import CID
 from dds.primitives.cid_set import CIDSet
 from dds.primitives.errors import OverLimit, SourceChangedError, UnavailableError
 from dds.primitives.ids import SegmentID
+from dds.primitives.units import SEGMENT_ENTRIES_MAX
 from dds.wire.rooms import Room
 from dds.wire.segment import INDEX_ROW_BYTES, EncodingRecord
+
+RUNS_WITH_REPEATS_MAX: Final = 2000  # beyond that, an edited version gives its repeats no runs
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,22 +87,36 @@ class Packer:
     _builder: SegmentBuilder | None = None
     _number: int = -1
     repeats: Repeats = field(default_factory=Repeats, init=False)
+    is_splicing: bool = field(default=False, init=False)  # every block is stored, and a repeat gets a run of its own
+    _places: dict[CID, tuple[PlacedRun, int]] = field(default_factory=dict, init=False)  # then: of the first blocks
 
     def block(self, block: Block, position: int) -> None:
         """Take the next block of the post-order walk. A repeat within the object costs nothing."""
         if block.cid in self._seen:
-            self.repeats.repeated(block, position)
+            if not self.is_splicing:
+                self.repeats.repeated(block, position)
+            elif block.size_bytes and len(self.runs) < RUNS_WITH_REPEATS_MAX and (first := self._places.get(block.cid)):
+                self._note(first[0].segment, first[1], position)
             return
         self.repeats.distinct(block)
         self._seen.add(block.cid)
         self.unique_bytes += block.size_bytes
-        place = self.outlet.known(block.cid)
+        place = None if self.is_splicing else self.outlet.known(block.cid)
         if place is not None:
             self.reused_bytes += block.size_bytes
             self.reused_stored_bytes += place.stored_bytes
             self._note(place.segment, place.entry, position)
         else:
             self._store(block, position)
+        if self.is_splicing and len(self._places) < SEGMENT_ENTRIES_MAX:
+            self._places[block.cid] = self.runs[-1], self.runs[-1].first + self.runs[-1].count - 1
+
+    def reuse(self, segment: SegmentID, first: int, count: int, position: int, size_bytes: int, stored_bytes: int) -> None:
+        """Take the next blocks as rows of a stored segment."""
+        self.unique_bytes += size_bytes
+        self.reused_bytes += size_bytes
+        self.reused_stored_bytes += stored_bytes
+        self._note(segment, first, position, count)
 
     def second_pass(self, copies: Mapping[SegmentID, Mapping[int, int]]) -> Callable[[Block, int], SegmentID | None]:
         """Return a sink for a second pass over the same blocks; call before `finish`. The sink stores again the blocks that
@@ -201,9 +218,9 @@ class Packer:
         self.reused_bytes += sum(entry.raw_bytes for entry in closed.entries)
         self.outlet.found(self._number, closed)
 
-    def _note(self, segment: int | SegmentID, entry: int, position: int) -> None:
+    def _note(self, segment: int | SegmentID, entry: int, position: int, count: int = 1) -> None:
         last = self.runs[-1] if self.runs else None
         if last is not None and last.segment == segment and last.first + last.count == entry:
-            last.count += 1
+            last.count += count
         else:
-            self.runs.append(PlacedRun(segment, entry, 1, position))
+            self.runs.append(PlacedRun(segment, entry, count, position))

@@ -30,7 +30,7 @@ async def checked_stream(catalog: Catalog, key: SigningKey, source: Path | Binar
         return source
     await asyncio.to_thread(check_opened, catalog, key, source, options)
     data, stream = await read_ahead(source, SEARCHED_BYTES_MAX)
-    _check_bytes("", data or b"", key)
+    check_bytes("", data or b"", key)
     return stream
 
 
@@ -56,10 +56,10 @@ def reveals_key(name: str, data: bytes, key: SigningKey) -> bool:
 
 def _check_file(path: Path, key: SigningKey) -> None:
     with suppress(OSError), path.open("rb") as file:  # a folder's files are checked as they are read
-        _check_bytes(path.name, file.read(SEARCHED_BYTES_MAX + 1), key)
+        check_bytes(path.name, file.read(SEARCHED_BYTES_MAX + 1), key)
 
 
-def _check_bytes(name: str, data: bytes, key: SigningKey) -> None:
+def check_bytes(name: str, data: bytes, key: SigningKey) -> None:
     if reveals_key(name, data, key):
         raise InputError(
             "the data is a private key, or contains one: anyone who reads it gains control of its account",

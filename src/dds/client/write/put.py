@@ -26,6 +26,7 @@ from dds.client.discovery.ways import part_of
 from dds.client.objects.segment_lock import using_segments
 from dds.client.objects.settling import relying, shares_catalog
 from dds.client.payment.holds import holding
+from dds.client.payment.put_plan import Missing
 from dds.client.read.dag_check import DagCheck
 from dds.client.results import Payment, Progress, PutResult, noted_class, noted_geometry
 from dds.client.write.changing_source import with_changes
@@ -44,6 +45,7 @@ from dds.client.write.put_source import KeptPack, KeptSource, Packed, Source, li
 from dds.client.write.put_thread import PutThread
 from dds.client.write.renaming import renaming_notes
 from dds.client.write.reuse_paid import pay_for_reused
+from dds.client.write.splice import Splice
 from dds.client.write.stored_segments import StoredSegments
 from dds.client.write.term_keeper import TermKeeper
 from dds.erasure.geometry import SIZED_CLASSES, SMALL_CLASS, SMALL_GEOMETRIES, Geometry
@@ -96,15 +98,22 @@ class Put(PutThread):
                 try:
                     manifest = await self._store(source, total_bytes, block_bytes, partial(self._publish, source, name))
                 except EarlierCopyStays as earlier:
-                    return await self._keep(earlier)
-                record = partial(self._remember, source, name, manifest)
-                await asyncio.to_thread(self.catalog.database.batch, "recording content", record)
+                    kept = await self._keep(earlier)
+                    await self._list(source, lambda: None)
+                    return kept
+                await self._list(source, partial(self._remember, source, name, manifest))
                 await self._replacement.finish(manifest.content)
             if references[0].role.is_exclusive:  # its pins do not count, so none is recorded
                 await hold.disown(self._rows)
         await self.network.announce(manifest.content, self.manifest_holders)
         await self._announce_hooks()
         return self._result(manifest)
+
+    async def _list(self, source: Source, record: Callable[[], None]) -> None:
+        if (splice := _splice_of(source)) is not None and splice.commit is not None:
+            await splice.commit(record)
+        else:
+            await asyncio.to_thread(self.catalog.database.batch, "recording content", record)
 
     async def run_pack(self, pack: KeptPack, block_bytes: int) -> Packed:
         """Store a pack's blocks without a manifest or catalog entry. Its objects are then published together
@@ -139,7 +148,12 @@ class Put(PutThread):
         stored = StoredSegments(self.network, self.desk, self.packed.segments, self.mend, block_bytes or total_bytes or 0)
         packer = self._packer = Packer(geometry, self.options.class_name, self)
         source_bytes = block_bytes or 0
+        splice = _splice_of(source)
+        if splice is not None and self.desk is None:
+            await self._choose_rows(splice, stored)
         if self.desk is not None:
+            if splice is not None:
+                self.desk.find_missing = partial(self._choose_rows, splice, stored)
             self.desk.job = self.job.id if self.job is not None else DAEMON if self.is_unattended else NO_JOB
             self.desk.is_drafting = self.options.is_part
             self.desk.fixed_end = 0 if self.job is None else self.job.end_epoch
@@ -166,18 +180,19 @@ class Put(PutThread):
             packer.quoted_bytes_left = block_bytes
             packer.grow = self._grow
         stored.relied |= self.packed.relied
-        is_default = self.options.by_default or self.options.class_name in SIZED_CLASSES
-        reuse = Reuse(self.network, self.catalog, geometry, self.options.dedup, self._notes, stored, is_default=is_default)
+        reuse = self._new_reuse(self.options.dedup, stored)
+        for known in () if splice is None else splice.kept.values():
+            reuse.use(known)
         self._segments.ended = reuse.ended
         ahead = self._ahead = LookAhead(
             reuse, self.catalog, self._loop, self._await, preferred=self.packed.paid | self.packed.twins
         )
         self._rows, self._reused = reuse.rows, reuse.geometries
         self._publishing = self._new_publishing()
-        if self.serve and not (isinstance(source, KeptSource) and source.room):
+        if self.serve and splice is None and not (isinstance(source, KeptSource) and source.room):
             self._segments.origin = self._origin = PutOrigin(self.network, self.catalog, packer.has)
         try:
-            if previous := await asyncio.to_thread(self._unknown_version, source):
+            if splice is None and (previous := await asyncio.to_thread(self._unknown_version, source)):
                 await reuse.learn_version(previous)
             built = await self._in_thread(lambda: self._read_or_save(source, packer, ahead, total_bytes))
             if self._segments.queued_bytes >= HEAP_TRIM_BYTES_MIN:
@@ -198,6 +213,17 @@ class Put(PutThread):
         finally:
             self._stop.set()
             await self._cancel_all()
+            await reuse.close()
+
+    def _new_reuse(self, mode: str, stored: StoredSegments) -> Reuse:
+        is_default = self.options.by_default or self.options.class_name in SIZED_CLASSES
+        return Reuse(self.network, self.catalog, self._geometry(), mode, self._notes, stored, is_default=is_default)
+
+    async def _choose_rows(self, splice: Splice, stored: StoredSegments) -> Missing | None:
+        reuse = self._new_reuse(NETWORK, stored)
+        try:
+            return await splice.choose(reuse, stored, self.catalog)
+        finally:
             await reuse.close()
 
     async def _finish_drafts(self) -> None:
@@ -256,7 +282,7 @@ class Put(PutThread):
         await asyncio.gather(*self._segments.finishing.values())
         if self._segments.short is not None:
             raise self._segments.short
-        if not (isinstance(source, KeptSource) and (source.room or source.is_partial)):
+        if not (isinstance(source, KeptSource) and (source.room or source.is_partial or _splice_of(source))):
             await self._require_complete(manifest)
         if self.desk is not None:
             sections = self._publishing.sections  # of a large manifest: stored like the content
@@ -445,3 +471,7 @@ class Put(PutThread):
             nines=safety.nines(params, lane_nodes, subnets, held_bytes, spare_nodes=spares),
         )
         return with_changes(result, self._built)
+
+
+def _splice_of(source: Source | KeptPack) -> Splice | None:
+    return source.blocks if isinstance(source, KeptSource) and isinstance(source.blocks, Splice) else None

@@ -39,6 +39,7 @@ from dds.client.write.put_source import (
 )
 from dds.client.write.reuse_cost import Copies
 from dds.client.write.reuse_paid import cheaper_to_copy
+from dds.client.write.splice import Splice
 from dds.client.write.stored_segments import RepairSegment
 from dds.client.write.survey import Survey
 from dds.client.write.term_keeper import TermKeeper
@@ -123,11 +124,19 @@ class PutThread:
     def _read(self, source: Source | KeptPack, packer: Packer, ahead: LookAhead, total_bytes: int | None) -> BuiltTree:
         def sink(block: Block, position: int) -> None:
             check_stopped()
-            self._inner.add(block)
-            ahead.block(packer, block, position)
+            if packer.is_splicing:
+                packer.block(block, position)
+            else:
+                self._inner.add(block)
+                ahead.block(packer, block, position)
             self._read_bytes += block.size_bytes
             self._report("sending" if self._segments.sent_bytes else "reading", self._read_bytes, total_bytes)
 
+        if isinstance(source, KeptSource) and isinstance(source.blocks, Splice):
+            packer.is_splicing = True
+            built = source.blocks.replay(sink, packer)
+            packer.finish()
+            return built
         if isinstance(source, KeptSource) and source.room is not None:
             packer.room(source.room)
             return source.blocks.replay(sink)

@@ -10,7 +10,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import groupby, islice
 
-from dds.client.discovery.segments import Segment, open_segment, stripes_of
+from dds.client.discovery.segments import Segment, open_segment
+from dds.client.objects.home_terms import cached_stripes
 from dds.client.payment.put_payment import PutPayment
 from dds.client.payment.reusing import Reused
 from dds.client.write.manifest_bodies import section_sizes_max
@@ -29,15 +30,15 @@ from dds.wire.segment import INDEX_ROW_BYTES, StripeShape, decode_index
 
 async def pay_for_reused(desk: PutPayment, catalog: Catalog, network: str, runs: Sequence[PlacedRun]) -> None:
     """Sponsor every stripe of earlier segments that `runs` use. Raises UnavailableError if a payment fails."""
-    await pay_for_rows(desk, catalog, network, ((at, set(rows_of(bits))) for at, bits in _reused_rows(runs).items()))
+    await pay_for_rows(desk, catalog, network, _reused_rows(runs).items())
 
 
-async def pay_for_rows(desk: PutPayment, catalog: Catalog, network: str, used: Iterable[tuple[SegmentID, set[int]]]) -> None:
-    """The same, for these index rows."""
+async def pay_for_rows(desk: PutPayment, catalog: Catalog, network: str, used: Iterable[tuple[SegmentID, int]]) -> None:
+    """The same, for these bit masks of index rows."""
     wanted = iter(used)
 
-    def needs(part: Sequence[tuple[SegmentID, set[int]]]) -> list[Reused]:
-        found = [(each.record, stripes_of(each, rows)) for at, rows in part if (each := cached_segment(catalog, network, at))]
+    def needs(part: Sequence[tuple[SegmentID, int]]) -> list[Reused]:
+        found = [each for at, bits in part if (each := cached_stripes(catalog, network, at, bits))]
         if len(found) < len(part):
             raise UnavailableError("another put has found a segment unusable that this one reuses", hint="run it again")
         return found

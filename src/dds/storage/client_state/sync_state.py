@@ -10,7 +10,7 @@ missing is not a removal, and is restored. Part of the catalog (catalog.py). Sou
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -309,8 +309,21 @@ class SyncState:
 
         self._db.batch("recording a catalog update", write)
 
-    def commit(self, root: Root, changes: Changes) -> None:
-        """Record that the update was acknowledged."""
+    def rehearse(self, change: Callable[[], object]) -> Changes:
+        """Return what `change` would add to the pending changes, and leave the catalog as it is."""
+
+        def try_out() -> Changes:
+            before = self._differences()[0]
+            self._db.execute("SAVEPOINT rehearsal")
+            change()  # an error ends the whole transaction
+            after = self._differences()[0]
+            self._db.execute("ROLLBACK TO rehearsal")
+            return {key: value for key, value in after.items() if key not in before or before[key] != value}
+
+        return self._db.batch("preparing a catalog update", try_out)
+
+    def commit(self, root: Root, changes: Changes, rehearsed: Changes | None = None) -> None:
+        """Record that the update was acknowledged. `rehearsed` are merged as if another home had sent them."""
 
         def write() -> None:
             for key, value in changes.items():
@@ -319,8 +332,10 @@ class SyncState:
             self._set("unconfirmed", b"")
             pending, stale = self._differences()
             set_touched(self._db, [*(pending | stale)])
+            if rehearsed:
+                self.apply(root, rehearsed, {}, is_complete=False)
 
-        self._db.write("recording a catalog update", write)
+        self._db.batch("recording a catalog update", write)
 
     def has_unchecked(self) -> bool:
         """Whether an object in the network's catalog is in doubt."""

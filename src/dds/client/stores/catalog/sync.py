@@ -77,6 +77,8 @@ UNPAID: Final = "the catalog may expire before your objects do"
 COST_NOTE: Final = "keeping the catalog on the network cost %s"
 REBUILD_HINT: Final = "try again later; if that part is lost for good, run: dds catalog sync --rebuild"
 
+Change = Callable[[], object]
+
 log = logging.getLogger(__name__)
 told = logging.getLogger(TOLD)
 
@@ -161,6 +163,13 @@ class CatalogSync:
             self._give_up_unreachable = give_up_unreachable
             with writing_off(self._key.anchor.segment) if rebuild and give_up_unreachable else nullcontext():
                 return await self._sync(rebuild=rebuild, with_point=with_point)
+
+    async def sync_with(self, change: Change) -> None:
+        """As `sync`, with a change that may depend on all that other homes have sent. It runs in a transaction, perhaps several
+        times, and may raise. The home keeps it only once the network has it, so a change that loses the race leaves no trace.
+        """
+        async with self._locked(LOCK_WAIT_S):
+            report(await self._sync(conditional=change))
 
     async def sync_unattended(self) -> bool:
         """Synchronize after a change, and return whether that has succeeded. A failure does not undo the change; it is
@@ -277,15 +286,16 @@ class CatalogSync:
 
     # -- writing ----------------------------------------------------------------------------------------------------------
 
-    async def _sync(self, *, rebuild: bool = False, with_point: bool = False) -> SyncResult:
+    async def _sync(self, *, rebuild: bool = False, with_point: bool = False, conditional: Change | None = None) -> SyncResult:
         with separately(), unattended(self._catalog.path, "keeping the catalog", work=CATALOG_WORK):
-            return await self._push_and_pay(rebuild=rebuild, with_point=with_point)
+            return await self._push_and_pay(conditional, rebuild=rebuild, with_point=with_point)
 
-    async def _push_and_pay(self, *, rebuild: bool, with_point: bool) -> SyncResult:
+    async def _push_and_pay(self, conditional: Change | None, *, rebuild: bool, with_point: bool) -> SyncResult:
         self._received = self._packs.internal.spent = 0
         for attempt in range(1, ATTEMPTS_MAX + 1):
             try:
-                sent = await self._push(await self._pull(skip_unreadable=rebuild), rebuild=rebuild, with_point=with_point)
+                record = await self._pull(skip_unreadable=rebuild)
+                sent = await self._push(record, conditional, rebuild=rebuild, with_point=with_point)
                 break
             except HeadConflict:
                 if attempt == ATTEMPTS_MAX:
@@ -301,11 +311,13 @@ class CatalogSync:
             notes.append(f"{UNPAID}: {_with_remedy(error)}; {SYNC_HINT} again")
         return SyncResult(self._received, sent, self._packs.internal.spent, notes)
 
-    async def _push(self, record: Record | None, *, rebuild: bool, with_point: bool) -> int:
+    async def _push(self, record: Record | None, conditional: Change | None, *, rebuild: bool, with_point: bool) -> int:
         if rebuild:
             await asyncio.to_thread(self._notes.reset)
         changes, known = await self._changes(), await asyncio.to_thread(self._notes.root)
-        changes = await asyncio.to_thread(self._with_tombstones, changes)
+        pending = await asyncio.to_thread(self._with_tombstones, changes)
+        proposed = {} if conditional is None else await asyncio.to_thread(self._notes.rehearse, conditional)
+        changes = pending | proposed
         is_due = rebuild or await asyncio.to_thread(lambda: self._notes.is_unconfirmed() or bool(self._unused(known)))
         needs_point = False
         is_working = working_key_of(self._home) is not None
@@ -314,7 +326,8 @@ class CatalogSync:
             at_once = with_point or (is_working and (known is None or is_due or _erases(changes)))
             at_once = at_once or (is_working and _removes(changes) and await self.points.has_room())
             needs_point = await self.points.is_due(known, has_changes=bool(changes), at_once=at_once)
-        if not changes and (record is None or not (is_due or needs_point)):
+        # What a conditional change has read counts only once an update has confirmed it.
+        if not changes and (record is None or not (is_due or needs_point or conditional)):
             return 0
         if record is None:
             await self._packs.create_anchor(self._key)
@@ -339,7 +352,7 @@ class CatalogSync:
         except NotFoundError:
             hint = f"{RECOVER}; an expired catalog is stored again once nodes have deleted it"
             raise UnavailableError("the ledger does not know the catalog on the network", hint=hint) from None
-        await asyncio.to_thread(self._notes.commit, root, changes)
+        await asyncio.to_thread(self._notes.commit, root, pending, proposed)
         if unused := await asyncio.to_thread(self._unused, root):  # only now can no earlier update bring them back
             if is_working:
                 await self.points.mark_before_release(root)

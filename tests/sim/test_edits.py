@@ -1,0 +1,186 @@
+"""Edits of sites and histories, on the real programs in virtual time."""
+
+import asyncio
+import random
+from contextlib import suppress
+from functools import partial
+
+import pytest
+
+from dds import Client, ConflictError, InputError, Linked, NoEntryError, NotFoundError
+from dds.client.sites.dropping import BATCH_S
+from dds.primitives.cid import cid_text
+from dds.primitives.units import KIB, MIB
+from dds.storage.trees.source import compute_cid
+from harness.sim.tester.world import DAY_S
+from tests.sim.test_carrying_over import begin
+from tests.support.virtual_time import play
+
+PAID = {"max_cost": "10"}
+
+
+def noise(size, seed):
+    return random.Random(seed).randbytes(size)
+
+
+async def program(it, work, home=None):
+    """Run `work` with a Python client of the home."""
+    home = home or it.home
+
+    async def run():
+        async with Client(home.home.root) as client:
+            return await work(client)
+
+    return await it.world.embed(home, "blog").call(run())
+
+
+def stranger(it):
+    it.world.connect(reader := it.world.new_host(f"reader-{len(it.world.network.machines)}"))
+    return reader
+
+
+async def files_of(client, content, **options):
+    found = {}
+    async for each in client.ls(content, **options):
+        path = f"{content}/{each.name}" if "#" not in content else content.replace("#", f"/{each.name}#")
+        if each.kind == "directory":
+            found |= {f"{each.name}/{name}": data for name, data in (await files_of(client, path, **options)).items()}
+        else:
+            found[each.name] = await client.read(path, **options)
+    return found
+
+
+def plain_cid(it, files):
+    directory = it.users.write({}, "plain")
+    for name, data in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_bytes(data)
+    return cid_text(compute_cid(directory))
+
+
+async def changing(world, private):
+    it, _ = await begin(world)
+    photo, chosen = noise(1500 * KIB, "photo"), random.Random(7)
+    files = {}
+
+    async def work(client):
+        with pytest.raises(NotFoundError, match="no site or history"):
+            await client.edit("blog", put={"a": b"a"}, **PAID)
+        stored = await client.put(photo, name="photo.jpg", private=private, **PAID)
+        files.update({"a/photo.jpg": photo, "b/photo.jpg": photo, "empty": b"", "text": "é".encode()})
+        sources = {"a/photo.jpg": stored, "b/photo.jpg": Linked(stored.link), "empty": b"", "text": "é"}
+        done = await client.edit("blog", put=sources, private=private, expected="", **PAID)
+        assert private or done.sent_bytes < 100 * KIB
+        await client.remove(stored.content, erase=True, **PAID)
+        for number in range(14):
+            put = {
+                f"{chosen.choice('abc')}/{number}-{each}": noise(chosen.choice([9, 40_000]), number % 5) for each in range(2)
+            }
+            remove = ["a/photo.jpg"] if number == 3 else chosen.sample(sorted(set(files) - {"a/photo.jpg", "b/photo.jpg"}), 1)
+            done = await client.edit("blog", put=put, remove=remove, expected=done.content, **PAID)
+            files.update(put)
+            del files[remove[0]]
+            assert private or done.content == plain_cid(it, files)
+            assert done.size == sum(map(len, files.values()))
+            assert done.sent_bytes < 3 * len(photo)  # which has at least three copies' worth of fragments
+        for bad, error in [
+            ({"put": {"x": b"x"}, "expected": stored.content}, ConflictError),
+            ({"put": {"x": b"x"}, "remove": ["missing"]}, NoEntryError),
+            ({"put": {"b": b"x"}}, InputError),
+            ({"put": {"b/photo.jpg/x": b"x"}}, InputError),
+            ({"put": {"../x": b"x"}}, InputError),
+        ]:
+            with pytest.raises(error):
+                await client.edit("blog", **bad, **PAID)
+        again = await client.edit("blog", put=put, **PAID)
+        assert (again.content, again.cost) == (done.content, 0)
+        assert len(await client.versions("blog")) == (15 if private else 10)
+        return done
+
+    done = await program(it, work)
+    await asyncio.sleep(BATCH_S)
+    await it.dds(it.home, "compact --purge --yes")
+    assert await program(it, lambda client: files_of(client, done.link), stranger(it)) == files
+    await it.dds(it.home, "audit", done.content)
+    await it.dds(it.home, "catalog check")
+
+
+@pytest.mark.parametrize("private", [False, True])
+def test_a_tree_follows_its_edits_and_keeps_what_it_links(tmp_path, private):
+    play(changing, tmp_path, private)
+
+
+async def competing(world, private):
+    """Two programs in each of two homes, each with concurrent edits of its own."""
+    it, owner = await begin(world)
+    first = await program(it, lambda client: client.edit("feed", put={"big": noise(MIB, 1)}, private=private, **PAID))
+    other = owner.other_home("server")
+
+    def worker(number):
+        async def work(client):
+            async def post(lane):
+                return [await client.edit("feed", put={f"{number}/{lane}-{at}": f"{at}"}, **PAID) for at in range(3)]
+
+            return [each for lane in await asyncio.gather(*map(post, range(3))) for each in lane]
+
+        return program(it, work, (it.home, other)[number % 2])
+
+    done = [each for some in await asyncio.gather(*map(worker, range(4))) for each in some]
+    assert len({each.content for each in done}) < len(done), "concurrent edits share versions"
+    wanted = {f"{number}/{lane}-{at}": b"%d" % at for number in range(4) for lane in range(3) for at in range(3)}
+
+    async def conditional(client, text):
+        with suppress(ConflictError):
+            return await client.edit("feed", put={"count": text}, expected=newest, **PAID)
+
+    newest = (await program(it, lambda client: client.versions("feed")))[0].content
+    racing = (program(it, partial(conditional, text=text), home) for text, home in (("a", it.home), ("b", other)))
+    (winner,) = filter(None, await asyncio.gather(*racing))
+    await world.leap(20 * DAY_S)  # what was released is gone
+    for home in it.home, other:
+        found = await program(it, lambda client: files_of(client, "feed", at="now"), home)
+        assert found == {**wanted, "big": noise(MIB, 1), "count": found["count"]}
+        assert (await program(it, lambda client: client.versions("feed"), home))[0].content == winner.content != first.content
+
+
+@pytest.mark.parametrize("private", [False, True])
+def test_edits_of_several_programs_and_homes_keep_each_other(tmp_path, private):
+    play(competing, tmp_path, private)
+
+
+async def erasing(world, private):
+    it, _ = await begin(world)
+    secret, photo = noise(5000, "secret"), noise(200 * KIB, "photo")
+
+    async def work(client):
+        stored = await client.put(photo, name="photo.jpg", private=private, **PAID)
+        post = {"post/text": secret, "post/photo": stored}
+        links = [(await client.edit("alice", put={**post, "about": noise(300 * KIB, 2)}, private=private, **PAID)).link]
+        bob = await client.edit("bob", put={"photo": stored}, private=private, **PAID)
+        links += [(await client.edit("alice", put={f"{at}": f"{at}"}, **PAID)).link for at in range(11)]
+        await asyncio.sleep(2 * BATCH_S)  # the site drops two versions
+        await client.remove("photo.jpg", erase=True, **PAID)
+        done = await client.edit("alice", remove=["post"], erase=True, **PAID)
+        assert done.erased.gone_by is not None and not done.erased.staying
+        with pytest.raises(NoEntryError):
+            await client.edit("alice", remove=["post"], erase=True, **PAID)
+        versions = await client.versions("alice")
+        assert len(versions) == (13 if private else 10)
+        for at, version in enumerate(versions[1:]):
+            assert set(await files_of(client, "alice", at=version.at)) == {"about", *map(str, range(11 - at))}
+        await client.edit("alice", put={"later": b"x"}, **PAID)
+        return links, bob
+
+    async def read(client):
+        for link in links:
+            with pytest.raises(NotFoundError):
+                await files_of(client, link)
+        assert await files_of(client, bob.link) == {"photo": photo}
+
+    links, bob = await program(it, work)
+    await program(it, read, stranger(it))
+
+
+@pytest.mark.parametrize("private", [False, True])
+def test_an_erased_path_leaves_every_version_and_no_other_tree(tmp_path, private):
+    play(erasing, tmp_path, private)
