@@ -1,7 +1,7 @@
 """Users' IPNS records: accepts them, and lets readers wait for a name's next one.
 
-A record that arrives here wakes its readers at once. For records that arrive elsewhere the gateway polls the nodes, once for
-all readers of a name. Source: the IPFS specification "Delegated Routing V1 HTTP API"; docs/spec/uploads.md, "Names".
+A record that arrives here wakes its readers at once. The session's watcher learns of those that arrive elsewhere.
+Source: the IPFS specification "Delegated Routing V1 HTTP API"; docs/spec/uploads.md, "Names".
 """
 
 from __future__ import annotations
@@ -9,45 +9,30 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
 from typing import Final
 
 from aiohttp import web
 
-from dds.client.replicated.heads.names import NameCache
+from dds.client.replicated.heads.heads import Heads
 from dds.client.uploads.keeper import Keeper
 from dds.gateway.bodies import Writes, as_refusals, read_body
 from dds.gateway.errors import Refusal
 from dds.primitives.errors import DDSError, FormatError
 from dds.primitives.ipns_names import ed25519_public, key_text, read_key
-from dds.runtime.tasks import cancel_all
 from dds.wire.ipns import RECORD_BYTES_MAX, Record, open_record
 from dds.wire.labels import record_rank
 
 WAIT_S_MAX: Final = 60
 WAITERS_MAX: Final = 2048
-POLL_S: Final = 1.0  # for one name
-POLLS_PER_S_MAX: Final = 10  # for all names together
-
-
-@dataclass(slots=True)
-class _Watch:
-    changed: asyncio.Event = field(default_factory=asyncio.Event)  # replaced whenever it is set
-    waiters: int = 0
-
-    def wake(self) -> None:
-        self.changed.set()
-        self.changed = asyncio.Event()
 
 
 class Feeds:
     """`keeper` is None on a gateway without uploads."""
 
-    def __init__(self, cache: NameCache, keeper: Keeper | None, writes: Writes, clock_ms: Callable[[], int]) -> None:
-        self._cache, self._keeper, self._writes, self._clock_ms = cache, keeper, writes, clock_ms
-        self._watches: dict[str, _Watch] = {}
-        self._polls: set[asyncio.Task[None]] = set()
-        self._waiters, self._is_closed = 0, False
+    def __init__(self, heads: Heads, keeper: Keeper | None, writes: Writes, clock_ms: Callable[[], int]) -> None:
+        self._cache, self._keeper, self._writes, self._clock_ms = heads.names, keeper, writes, clock_ms
+        self._watcher = heads.watcher
+        self._waiters, self._is_closed = set[asyncio.Event](), False
 
     async def record(self, name: str) -> Record | None:
         """Return the newer of this gateway's record and the network's. Raises as `NameCache.record`."""
@@ -85,8 +70,7 @@ class Feeds:
         if is_news:
             self._cache.keep(name, record, self._clock_ms())
         self._cache.on_change(name)  # also if the nodes could not tell: `record` returns the one that is kept here
-        if name in self._watches:
-            self._watches[name].wake()
+        self._watcher.wake(name)
 
     async def _is_news(self, name: str, record: Record) -> bool:
         """Whether it is known to be newer than the network's. Anybody can send a name's old records, a site's too.
@@ -104,25 +88,17 @@ class Feeds:
 
     async def wait(self, name: str, after: int, wait_s: int) -> None:
         """Wait until the name has a record with a sequence above `after`, or for `wait_s`. Raises Refusal if too many wait."""
-        if self._waiters >= WAITERS_MAX:
+        if len(self._waiters) >= WAITERS_MAX:
             raise Refusal(503, "too many readers are waiting", "try again in a moment")
-        if (watch := self._watches.get(name)) is None:
-            watch = self._watches[name] = _Watch()
-            self._polls.add(task := asyncio.create_task(self._poll(name, watch)))
-            task.add_done_callback(self._polls.discard)
-        watch.waiters += 1
-        self._waiters += 1
+        self._waiters.add(news := asyncio.Event())
         try:
-            with suppress(TimeoutError):
+            with suppress(TimeoutError), self._watcher.watching(name, news):
                 async with asyncio.timeout(min(wait_s, WAIT_S_MAX)):
-                    while not self._is_closed:
-                        changed = watch.changed
-                        if await self._sequence(name) > after:
-                            return
-                        await changed.wait()
+                    while not self._is_closed and await self._sequence(name) <= after:
+                        await news.wait()
+                        news.clear()
         finally:
-            watch.waiters -= 1
-            self._waiters -= 1
+            self._waiters.discard(news)
 
     async def _sequence(self, name: str) -> int:
         with suppress(DDSError):
@@ -130,25 +106,8 @@ class Feeds:
                 return record.sequence
         return -1
 
-    async def _poll(self, name: str, watch: _Watch) -> None:
-        """Runs a little beyond the last reader, who usually asks again."""
-        seen = b""
-        try:
-            while True:
-                for _ in range(max(1, len(self._watches) // POLLS_PER_S_MAX)):
-                    await asyncio.sleep(POLL_S)
-                    if not watch.waiters:
-                        return
-                with suppress(DDSError):
-                    if (record := await self._cache.record(name, is_fresh=True)) is not None and record.raw != seen:
-                        seen = record.raw
-                        watch.wake()
-        finally:
-            del self._watches[name]
-
     async def aclose(self) -> None:
         """Waiting readers get their answer now, so that they do not delay a shutdown."""
         self._is_closed = True
-        for watch in self._watches.values():
-            watch.wake()
-        await cancel_all(self._polls)
+        for news in self._waiters:
+            news.set()

@@ -294,7 +294,7 @@ async def _assembled(
         return None if keeper is None else keeper.blob(digest)
 
     served.refused, writes = refused, Writes()
-    feeds = Feeds(client.heads.names, keeper, writes, now_ms)
+    feeds = Feeds(client.heads, keeper, writes, now_ms)
     publishers = Publishers(client.network, settings.publishers, feeds.record)
     served.publishers = publishers if settings.publishers else None
     blobs: Blobs = Blobs(client.network, served, refused, own_blob)

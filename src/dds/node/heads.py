@@ -11,17 +11,18 @@ import asyncio
 import random
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from dds.client.replicated.heads.holders import Poll
 from dds.node.anchored import FIRST_SYNC_MS, AnchorKeeper, Comparison
 from dds.node.keep.service import NodeService, own_encoding
 from dds.node.repair.own_client import OwnClient
-from dds.primitives.errors import DDSError, InputError
+from dds.primitives.errors import ContentRefused, DDSError, InputError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.group import Group, is_handed_over
 from dds.protocol.heads import Replica, may_join, merged, read_quorum
-from dds.runtime.tasks import finished
+from dds.runtime.tasks import finished, wait_for_event
 from dds.runtime.workers import Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.fragment_store import FragmentStore
@@ -31,10 +32,16 @@ from dds.wire.heads import (
     ANCHOR_BYTES,
     HEADS_PATH,
     MESSAGE_BYTES_MAX,
+    NEWS_RECORDS_MAX,
     NOTHING,
+    WATCH_BYTES_MAX,
+    WATCH_PATH,
+    WATCH_S,
     FullHeadReply,
+    HeadNews,
     HeadReply,
     HeadRequest,
+    HeadWatch,
     anchor_of,
     verify_promise,
     verify_record,
@@ -47,6 +54,7 @@ if TYPE_CHECKING:
 
 GOSSIP_PEERS: Final = 2  # peers that an up-to-date holder synchronizes with
 DISK_THREADS: Final = 2
+READERS_MAX: Final = 128  # that wait at once: each keeps a connection. Others get an answer at once
 
 
 class HeadKeeper(AnchorKeeper):
@@ -65,6 +73,7 @@ class HeadKeeper(AnchorKeeper):
         super().__init__(heads, store, service, ledger, clock_ms)
         self._heads, self._network_name, self.client = heads, network_name, client
         self._disk = asyncio.Semaphore(DISK_THREADS)  # a flood of requests leaves the other threads to other work
+        self._readers: dict[asyncio.Event, Mapping[SegmentID, int]] = {}  # those that wait, with the sequences that they have
 
     def routes(self) -> Sequence[Route]:
         async def exchange(request: Request, asked: HeadRequest) -> HeadReply:
@@ -77,9 +86,11 @@ class HeadKeeper(AnchorKeeper):
                 reply = await finished(asyncio.to_thread(self._exchange, asked, query))
             if reply.width and asked.key and (asked.promise or asked.record):
                 self._news.set()
+                await self._wake_readers(anchor)
             return reply
 
-        return [rpc_route(HEADS_PATH, HeadRequest, exchange, max_body_bytes=MESSAGE_BYTES_MAX)]
+        watch = rpc_route(WATCH_PATH, HeadWatch, self._watch, max_body_bytes=WATCH_BYTES_MAX, max_reply_bytes=MESSAGE_BYTES_MAX)
+        return [rpc_route(HEADS_PATH, HeadRequest, exchange, max_body_bytes=MESSAGE_BYTES_MAX), replace(watch, parks=True)]
 
     def jobs(self) -> Mapping[str, Worker]:
         return {"heads": self._sync_worker()}
@@ -128,6 +139,44 @@ class HeadKeeper(AnchorKeeper):
         offered = Replica(promise, verify_record(asked.key, asked.record))
         return self._heads.merge(anchor, asked.key, offered, self._clock_ms() + FIRST_SYNC_MS)
 
+    async def _watch(self, request: Request, asked: HeadWatch) -> HeadNews:
+        known, woken = {SegmentID(anchor): sequence for anchor, sequence in asked.heads}, asyncio.Event()
+
+        async def look() -> HeadNews:
+            async with self._disk:
+                return await finished(asyncio.to_thread(self._newer_than, known))
+
+        if len(self._readers) >= READERS_MAX:
+            return await look()
+        self._readers[woken] = known  # first, so that no record arrives unnoticed
+        try:
+            if (news := await look()).records or news.not_held:
+                return news
+            await wait_for_event(woken, WATCH_S)
+            return await look() if woken.is_set() else news
+        finally:
+            del self._readers[woken]
+
+    def _newer_than(self, known: Mapping[SegmentID, int]) -> HeadNews:
+        shares = zip(known, self._store.holding([*known]), strict=True)
+        not_held: list[bytes] = [anchor for anchor, held in shares if not held or self._heads.is_retired(anchor)]
+        records: list[tuple[bytes, bytes]] = []
+        for anchor, sequence in self._heads.sequences([*known]).items():
+            if sequence > known[anchor] and len(records) < NEWS_RECORDS_MAX:
+                try:
+                    self._service.check_refused(segment=anchor)
+                    records.append((anchor, self._heads.get(anchor).replica.record.raw))
+                except ContentRefused:
+                    not_held += [anchor] * (anchor not in not_held)
+        return HeadNews(records, not_held)
+
+    async def _wake_readers(self, anchor: SegmentID) -> None:
+        if readers := [(woken, known[anchor]) for woken, known in self._readers.items() if anchor in known]:
+            newest = (await asyncio.to_thread(self._heads.get, anchor)).replica.record.sequence
+            for woken, sequence in readers:
+                if newest > sequence:
+                    woken.set()
+
     # -- comparing --------------------------------------------------------------------------------------------------------
 
     async def _catch_up(self, asked: Comparison) -> Collection[NodeID] | None:
@@ -159,6 +208,7 @@ class HeadKeeper(AnchorKeeper):
         is_done, heard, seen = standing.is_sure or is_enough(), list(poll.answers), merged(poll.answers.values())
         seen = seen._replace(joined=asked.joining) if is_done else seen
         await asyncio.to_thread(self._heads.merge, anchor, poll.key, seen, self._clock_ms() + FIRST_SYNC_MS)
+        await self._wake_readers(anchor)
         return heard if is_done else None
 
     def _claim(self, anchor: SegmentID) -> tuple[int, bytes]:

@@ -1,6 +1,7 @@
-"""Head messages: anchors, writers' promises, and the one request that reads and writes a replica.
+"""Head messages: anchors, writers' promises, and the requests that read, write and watch replicas.
 
     POST /v1/heads     HeadRequest -> HeadReply: the holder merges the offer and returns its resulting state
+    POST /v1/heads/watch     HeadWatch -> HeadNews: the holder answers when one of several heads has a newer record
 
 Source: docs/spec/heads.md.
 """
@@ -32,7 +33,14 @@ PROMISE_BYTES_MAX: Final = 64
 MESSAGE_BYTES_MAX: Final = RECORD_BYTES_MAX + KIB
 SEQUENCE_MAX: Final = (1 << 63) - 1
 ANCHORS_CACHED_MAX: Final = 256
+WATCH_PATH: Final = "/v1/heads/watch"
+WATCH_S: Final = 50.0  # after this long without news, the holder answers all the same
+WATCHED_MAX: Final = 1024  # heads in one request
+NEWS_RECORDS_MAX: Final = 16
+WATCH_BYTES_MAX: Final = 48 * KIB
+NEWS_BYTES_MAX: Final = WATCH_BYTES_MAX + NEWS_RECORDS_MAX * MESSAGE_BYTES_MAX
 
+AnchorID = Annotated[bytes, Meta(min_length=ID_BYTES, max_length=ID_BYTES)]
 Public = Annotated[bytes, Meta(max_length=PUBLIC_KEY_BYTES)]
 SignedPromise = Annotated[bytes, Meta(max_length=PROMISE_BYTES_MAX + ENVELOPE_BYTES_MAX)]
 SignedRecord = Annotated[bytes, Meta(max_length=RECORD_BYTES_MAX)]
@@ -63,7 +71,7 @@ class Promise(Message, frozen=True):
 class HeadRequest(Message, frozen=True):
     """Empty fields offer nothing. An offer needs `key`, which a new holder does not know yet."""
 
-    anchor: Annotated[bytes, Meta(min_length=ID_BYTES, max_length=ID_BYTES)]
+    anchor: AnchorID
     key: Public = b""
     promise: SignedPromise = b""
     record: SignedRecord = b""
@@ -82,6 +90,15 @@ class FullHeadReply(HeadReply, frozen=True):
     """A holder's reply. That of any other node is a HeadReply, which decodes as one without the standing."""
 
     standing: Standing | None = None
+
+
+class HeadWatch(Message, frozen=True):
+    heads: Annotated[list[tuple[AnchorID, int]], Meta(max_length=WATCHED_MAX)]  # each with the sequence that the reader has
+
+
+class HeadNews(Message, frozen=True):
+    records: Annotated[list[tuple[AnchorID, SignedRecord]], Meta(max_length=NEWS_RECORDS_MAX)]
+    not_held: Annotated[list[AnchorID], Meta(max_length=WATCHED_MAX)]
 
 
 def anchor_block(public: bytes) -> bytes:

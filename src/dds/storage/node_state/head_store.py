@@ -6,6 +6,7 @@ forgets. Callers verify signatures. Source: docs/spec/heads.md.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -52,6 +53,11 @@ class HeadStore(AnchoredStore):
 
     def get(self, anchor: SegmentID) -> Stored:
         return self._read(lambda db: _get(db, anchor), None) or Stored()
+
+    def sequences(self, anchors: Sequence[SegmentID]) -> dict[SegmentID, int]:
+        """Those of the records, for anchors that have a row."""
+        marks = ",".join("?" * len(anchors))
+        return dict(self._rows(f"SELECT anchor, sequence FROM heads WHERE anchor IN ({marks})", *anchors))  # noqa: S608 - only marks
 
     def merge(self, anchor: SegmentID, key: bytes, offered: Replica, due_ms: int) -> Stored:
         """Merge durably and return the result. A new row is due at `due_ms`. `offered.joined` applies unless it is empty."""

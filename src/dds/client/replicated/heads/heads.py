@@ -20,6 +20,7 @@ from dds.client.replicated.heads.names import TTL_S, TTL_S_MAX, NameCache
 from dds.client.replicated.heads.resolving import Resolver
 from dds.client.replicated.heads.updating import Update, offer
 from dds.client.replicated.heads.uploaded import UploadedNames
+from dds.client.replicated.heads.watching import Watcher
 from dds.client.results import PutOptions
 from dds.primitives.errors import InputError, LimitError
 from dds.primitives.foreign_cid import IPNS_HINT
@@ -43,6 +44,7 @@ class Heads:
         self._resolver = Resolver(network, self._memory)
         self.anchors = Anchors(network, catalog, payer)
         self.names = NameCache(UploadedNames(network, partial(self.resolve, allow_stale=True)).resolve, network.now_ms)
+        self.watcher = Watcher(network, self._resolver, self.names)
 
     def key(self, label: str) -> HeadKey:
         """Derive a head's key, which is the same in every home of this identity on this network.
@@ -118,5 +120,6 @@ class Heads:
         return open_record(ed25519_key(head.public), newest.raw)
 
     async def close(self) -> None:
+        await self.watcher.close()
         await self.names.close()
         self._memory.close()

@@ -120,6 +120,12 @@ class Poll:
     def silent(self) -> int:
         return len(self.asked - self._claims.keys())
 
+    @property
+    def holders(self) -> tuple[int, list[NodeID]]:
+        """The anchor's width, and the nodes that have answered and claim a share."""
+        claims = {node: width for node, (width, indices) in self._claims.items() if indices}
+        return max(claims.values(), default=1), [*claims]
+
     def has_quorum(self) -> bool:
         """Whether a quorum of the nodes that claim to be holders has answered."""
         return (group := self.claimed) is not None and is_read(group, self.answers)

@@ -6,7 +6,7 @@ Source: docs/spec/heads.md, "Reading".
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import replace
 from typing import Any, Final
 
@@ -76,7 +76,9 @@ class NameCache:
         return self.keep(name, await self._resolve(name), began_ms)
 
     def keep(self, name: str, record: Record | None, began_ms: int) -> tuple[Record | None, range]:
-        """Cache a record that was the newest at that time."""
+        """Cache a record that was the newest at that time, unless a newer one has arrived since."""
+        if record is not None and (known := self._cached.get(name, (None,))[0]) and known.sequence > record.sequence:
+            record = known
         ttl_s = ABSENT_S if record is None else min(record.ttl_s or TTL_S, TTL_S_MAX)
         if (before := self._cached.pop(name, None)) is not None and before[0] != record:
             self.on_change(name)
@@ -87,15 +89,15 @@ class NameCache:
         self._cached.pop(name, None)
         self.on_change(name)
 
-    async def follow(self, named: NamedLink) -> str:
-        """Return the link to the content that a name currently leads to.
+    async def follow(self, named: NamedLink, record_of: Callable[[str], Awaitable[Record | None]] | None = None) -> str:
+        """Return the link to the content that a name currently leads to. `record_of` takes the place of `record`.
 
         Raises:
             NotFoundError: the name has no record, or an expired one. FormatError: it leads to no content. As `record`.
         """
         name, base = named.name, ""
         for _ in range(STEPS_MAX):
-            record = await self.record(name)
+            record = await (record_of or self.record)(name)
             if record is None or record.ends_ms <= self._clock_ms():
                 raise NotFoundError(
                     f"nothing is published under {name} on this network",

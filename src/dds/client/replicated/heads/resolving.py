@@ -10,11 +10,14 @@ import logging
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from cachetools import FIFOCache
+
 from dds.client.discovery.holders import LEDGER_TIMEOUT_S
 from dds.client.discovery.network import Network
 from dds.client.replicated.expired import expired_presence, is_written_off, unanswered
 from dds.client.replicated.heads.holders import Poll, has_lapsed, ledger_group
 from dds.primitives.errors import ConfigError, DDSError, StorageError, UnavailableError
+from dds.primitives.ids import NodeID
 from dds.primitives.ipns_names import ed25519_key, key_text
 from dds.protocol.heads import Replica, is_read
 from dds.protocol.lookup import Lookup, Presence, after_poll
@@ -27,6 +30,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 REMEMBERED_MAX: Final = 4096  # names; those whose record changed longest ago are forgotten
+HOLDERS_KEPT_MAX: Final = 256  # names
 
 
 class Resolver:
@@ -34,6 +38,7 @@ class Resolver:
 
     def __init__(self, network: Network, memory: HeadStore) -> None:
         self._network, self._memory = network, memory
+        self.holders = FIFOCache[bytes, tuple[int, list[NodeID]]](HOLDERS_KEPT_MAX)  # by key, from its last lookup
 
     async def resolve(self, key: bytes, *, allow_stale: bool, thorough: bool = False) -> Numbered:
         """Return the newest record, or NOTHING if the head certainly has none. See `Heads.resolve`.
@@ -51,6 +56,7 @@ class Resolver:
         doubt = await self._find(poll)
         if doubt is None and poll.answers and (thorough or poll.newest == NOTHING):
             await poll.hear()
+        self.holders[key] = poll.holders
         if doubt is None and not poll.answers:  # never created, or expired
             return Lookup()
         remembered = await self.remembered(key)
