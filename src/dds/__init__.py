@@ -11,11 +11,12 @@ from importlib import import_module
 
 TYPE_CHECKING = False  # true for type checkers; importing `typing` would take longer than all the rest
 if TYPE_CHECKING:
+    from dds import asgi as asgi
     from dds.api.backups import BackedUp
     from dds.api.client import Client
     from dds.api.everything import GetAllResult, get_all
     from dds.api.file import File
-    from dds.api.names import Change, Version
+    from dds.api.names import Change, Update, Version
     from dds.api.results import (
         Audited,
         AuditProblem,
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
         Stored,
     )
     from dds.api.shares import Shared
-    from dds.api.sync import SyncClient, SyncFile
+    from dds.api.sync import SyncClient, SyncFile, SyncWatch
     from dds.api.undo import Removed, RemovedContent, Restored
     from dds.client.results import Progress, UnfinishedPut
     from dds.primitives.errors import (
@@ -71,8 +72,8 @@ __all__ = [
     "IntegrityError", "LedgerRefused", "LimitError", "LinkDown", "LocalError", "Moved", "NoEntryError", "NotEnoughFragments",
     "NotEnoughNodes", "NotFoundError", "PartlyStoredError", "PaymentRequired", "PrivateError", "Progress", "Published", "Quote",
     "RemoteError", "Removed", "RemovedContent", "Renewed", "Repaired", "Restored", "Shared", "SourceChangedError",
-    "Sponsorship", "Stat", "StorageError", "Stored", "SyncClient", "SyncFile", "UnavailableError", "UnfinishedPut",
-    "UnsupportedVersion", "Version", "__version__", "get_all",
+    "Sponsorship", "Stat", "StorageError", "Stored", "SyncClient", "SyncFile", "SyncWatch", "UnavailableError",
+    "UnfinishedPut", "UnsupportedVersion", "Update", "Version", "__version__", "get_all",
 ]  # fmt: skip
 
 # Searched in this order, the cheapest import first.
@@ -83,6 +84,8 @@ _MODULES = (
 
 
 def __getattr__(name: str) -> object:
+    if name == "asgi":
+        return import_module("dds.asgi")
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     modules = (import_module(f"dds.{module}") for module in _MODULES)

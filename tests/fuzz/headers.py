@@ -7,7 +7,8 @@ import hashlib
 from contextlib import suppress
 from random import Random
 
-from dds.gateway import formats, ranges
+from dds.gateway import formats
+from dds.protocol import file_responses
 from dds.s3.core import conditions
 from dds.s3.core.chunks import ChunkDecoder
 from dds.s3.core.errors import S3Error
@@ -17,7 +18,7 @@ from dds.s3.core.signatures import authenticate
 from tests.fuzz.inputs import chunked, split
 
 GUIDES = [
-    *(formats.__name__, ranges.__name__),
+    *(formats.__name__, file_responses.__name__),
     *(f"dds.s3.core.{name}" for name in ("checksums", "chunks", "conditions", "payload", "request", "signatures")),
 ]
 SCOPE = b"key/19700101/region/s3/aws4_request"
@@ -58,8 +59,8 @@ def check(data):
         return
     headers = request.headers
     formats.read_form(request.query, headers.get("accept", ""))
-    with suppress(ranges.RangeNotSatisfiable):
-        check_range(ranges.read_range(headers.get("range", ""), headers.get("if-range", ""), "tag", OBJECT_BYTES))
+    with suppress(file_responses.RangeOutside):
+        check_range(file_responses.read_range(headers.get("range", ""), headers.get("if-range", ""), "tag", OBJECT_BYTES))
     with suppress(S3Error):
         check_range(conditions.read_range(headers, OBJECT_BYTES, "tag", 0))
         check_range(conditions.copy_range(headers.get("range"), OBJECT_BYTES))

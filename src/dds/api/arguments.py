@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+import logging
+import math
 import os
-import warnings
 from collections.abc import Iterable, Sequence
+from datetime import timedelta
 from numbers import Integral
 from typing import Any, Final, TypedDict
 
 from dds.api.checking import ArgumentError
-from dds.client.links import parse_path
+from dds.client.links import Link, parse_path
 from dds.client.named_links import find_address
 from dds.client.results import PutOptions
-from dds.primitives.amounts import minutes_warning
+from dds.primitives.amounts import minutes_warning, parse_duration_ms
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import InputError
+from dds.primitives.errors import TOLD, InputError, UnknownNameError
 
 
 class Options(TypedDict, total=False):
@@ -84,8 +86,31 @@ def checked_term(term: object) -> str:
     if not isinstance(term, str):
         raise ArgumentError(f"term must be a string, not {term!r:.40}", hint='for example term="30d", "6 months" or "1y"')
     if warning := minutes_warning(term):
-        warnings.warn(warning, stacklevel=2)
+        logging.getLogger(TOLD).warning("%s", warning)
     return term
+
+
+def ttl_seconds(ttl: object) -> int:
+    """Raises InputError if it is no length of time."""
+    if isinstance(ttl, timedelta):
+        return ttl // timedelta(seconds=1)
+    if isinstance(ttl, str):
+        return parse_duration_ms(ttl) // 1000
+    if isinstance(ttl, bool) or not isinstance(ttl, int | float) or not math.isfinite(ttl):
+        raise ArgumentError(f"ttl must be a length of time, not {ttl!r:.40}", hint='for example ttl="30s", or ttl=30')
+    return int(ttl)
+
+
+def link_in(text: str) -> Link:
+    """As `parse_path`, for a text that no name of this home has matched."""
+    try:
+        return parse_path(text)
+    except InputError as error:
+        from dds.client.typed_names import is_local_path, is_word
+
+        if is_local_path(text) or (is_word(text) and is_word(text.partition("/")[0])):
+            raise UnknownNameError(error.message, hint=error.hint) from None
+        raise
 
 
 def site_or_content(text: str) -> CID | str:
@@ -94,7 +119,7 @@ def site_or_content(text: str) -> CID | str:
 
 def content_id(text: str) -> CID:
     """Parse a ContentID. Raises InputError if it is invalid or has a path."""
-    link = parse_path(text)
+    link = link_in(text)
     if link.path:
         raise InputError("expected a ContentID without a path", hint=f"the whole content is {cid_text(link.cid)}")
     return link.cid

@@ -59,15 +59,15 @@ _AMOUNT: Final = Rule((str, int), "a string or an integer", '"0.5" is in tokens,
 _LIST: Final = Rule((Iterable,), "a list")
 _CHECKED_LATER: Final = Rule((object,), "")
 RULES: Final[dict[str, Rule]] = {
-    **dict.fromkeys(("content", "cid", "within"), _CONTENT),
+    **dict.fromkeys(("content", "cid", "within", "address"), _CONTENT),
     **dict.fromkeys(("contents", "names"), _SEVERAL),
-    **dict.fromkeys(("name", "path", "pattern", "class_name", "dedup", "region", "passphrase", "wait"), _TEXT),
+    **dict.fromkeys(("name", "path", "pattern", "class_name", "dedup", "region", "passphrase", "wait", "after"), _TEXT),
     **dict.fromkeys(("home", "backup", "files"), PATH),
     **dict.fromkeys(("start", "stop", "size", "offset", "whence", "limit", "keep", "ttl_s", "k", "m"), _INTEGER),
     **dict.fromkeys(("max_price", "edge_share"), _INTEGER),
     **dict.fromkeys(("max_cost", "amount"), _AMOUNT),
     **dict.fromkeys(("edges", "stores", "keys"), _LIST),
-    **dict.fromkeys(("source", "options", "at", "since", "until", "term", "over", "exclude"), _CHECKED_LATER),
+    **dict.fromkeys(("source", "options", "at", "since", "until", "term", "over", "exclude", "ttl"), _CHECKED_LATER),
     "out": PATH._replace(hint="to get the bytes, use read() or open()"),
     "grant": Rule((bytes, bytearray), "bytes", 'read the grant\'s file with mode "rb"'),
     "limit_rate": Rule((str, Real), 'bytes per second, or a string such as "2Mbit"'),

@@ -17,6 +17,7 @@ from dds.api.shutdown import abandon
 from dds.client import session as core
 from dds.client.link_lookup import LinkLookup
 from dds.client.overdue_work import do_overdue_work, has_overdue_work
+from dds.client.read.paging import Pager
 from dds.client.results import Progress
 from dds.client.waiting import parse_wait_ms, when_online
 from dds.ledger_client.spending import Priced
@@ -55,6 +56,7 @@ class Connection:
     """A home and its session with the network."""
 
     _links: LinkLookup  # of the open session
+    _pager: Pager
 
     @checked
     def __init__(
@@ -99,7 +101,7 @@ class Connection:
         self._home = Home.open(self._root)
         connect = partial(core.open_client, self._home, region=self._region, grant=self._grant)
         self._core = await self._stack.enter_async_context(when_online(connect, self._wait_ms, logging.getLogger(TOLD).warning))
-        self._links = LinkLookup(self._core)
+        self._links, self._pager = LinkLookup(self._core), Pager()
         self._core.use_leases()
         self._core.network.client.limit_rate(self._bytes_per_s_max)
         try:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import io
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing, nullcontext
+from contextlib import AbstractAsyncContextManager, aclosing, nullcontext
 from typing import Final
 
 from dds.api.checking import checking
 from dds.api.results import Entry, entry_of
 from dds.client.payment.read_quoter import ReadQuoter
 from dds.client.read.opened import OpenedContent
+from dds.client.read.sniffing import media_type
+from dds.content.media_types import UNKNOWN, type_by_name
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
 
@@ -33,16 +35,27 @@ class File:
         size: in bytes.
         content: its own ContentID.
         path: its path inside the content that was opened.
+        media_type: as a gateway would send it: by its name, or else by its first bytes.
     """
 
-    def __init__(self, opened: OpenedContent, quoter: ReadQuoter | None = None) -> None:
+    def __init__(self, opened: OpenedContent, quoter: ReadQuoter | None = None, name: str = "") -> None:
         self.kind, self.size, self.path = opened.kind, opened.size, opened.path
         self.content = cid_text(opened.cid)
-        self._opened = opened
+        self.media_type = (type_by_name(name) or UNKNOWN) if opened.kind == "file" else f"inode/{opened.kind}"
+        self._opened, self._name = opened, name
         self._quoter = quoter
         self._at = 0
         self._rest = memoryview(b"")  # the unread part of the current piece
         self._pieces: AsyncGenerator[bytes] | None = None
+
+    async def _find_type(self) -> str:
+        if self.kind == "file":
+            async with self._paying():
+                self.media_type = await media_type(self._opened, self._name)
+        return self.media_type
+
+    def _paying(self) -> AbstractAsyncContextManager[object]:
+        return nullcontext() if self._quoter is None else self._quoter.paying(settle=False)
 
     async def read_range(self, start: int = 0, stop: int | None = None) -> AsyncGenerator[bytes]:
         """Stream the verified bytes [start, stop); `start=-500` gives the last 500. Read-ahead follows the consumer's pace.
@@ -58,7 +71,7 @@ class File:
 
     async def _next_of(self, pieces: AsyncIterator[bytes]) -> bytes:
         """The budget applies piece by piece, so that it does not cover what the consumer reads in between."""
-        async with nullcontext() if self._quoter is None else self._quoter.paying(settle=False):
+        async with self._paying():
             return await anext(pieces, b"")
 
     async def entries(self) -> AsyncGenerator[Entry]:

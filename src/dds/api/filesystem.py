@@ -30,6 +30,7 @@ from dds.api.checking import argument
 from dds.api.client import Client
 from dds.api.file import File
 from dds.api.names import is_name, require_link
+from dds.api.reading import Opening
 from dds.api.shutdown import at_end
 from dds.client.links import link_text, parse_path
 from dds.client.named_links import find_name
@@ -84,7 +85,7 @@ class _Session:
         if not path:
             raise FileNotFoundError(errno.ENOENT, "a path must start with a ContentID", path)
         try:
-            return await (await self._connect()).open(await self._resolve(path), max_cost=self._max_cost)
+            return await Opening(await self._connect(), await self._resolve(path), max_cost=self._max_cost, finds_type=False)
         except NoEntryError as error:
             raise FileNotFoundError(errno.ENOENT, error.message, path) from error
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from dds.api.arguments import content_id, site_or_content
+from dds.api.arguments import content_id, link_in, site_or_content
 from dds.api.results import _OfOneObject, moment
 from dds.client.links import Link, parse_path
 from dds.client.name_uses import ALL_OBJECTS, BROWSE, ONE_OBJECT, READ, Use
@@ -52,6 +52,15 @@ class Version(_OfOneObject):
     source: str = ""  # the machine and path that it was stored from, if that is known
     source_label: str = ""  # selects only that source's versions, if the name has others too
     is_from_here: bool = False  # this machine is the source
+
+
+@dataclass(frozen=True, slots=True)
+class Update(_OfOneObject):
+    """A new version of a watched site."""
+
+    content: str  # pass it as `since`
+    changes: list[Change]  # from the update before, sorted by path
+    is_full: bool  # no former version is known: `changes` has every path as added, and any other path is gone
 
 
 def version_of(row: VersionRow) -> Version:
@@ -95,7 +104,7 @@ def require_link(text: str) -> None:
     if find_name(text) or to_look_up(text):
         return
     try:
-        parse_path(text)
+        link_in(text)
     except InputError as error:
         error.hint = "; ".join(filter(None, (error.hint, 'to read by a name or a local path, pass at="now"')))
         raise
@@ -203,7 +212,10 @@ async def removable(client: ClientSession, texts: Sequence[str], which: Which) -
             try:
                 content_id(text)
             except InputError as error:
-                raise InputError(error.message, hint=f"to remove by a name, {which.hint}") from None
+                error.hint = f"to remove by a name, {which.hint}"
+                if await _find(client, text, None, None):  # it lacks only the choice of versions
+                    raise InputError(error.message, hint=error.hint) from None
+                raise
         if (found := await _whole(client, text, None, None)) and found.named.history:
             histories.append(found.named)
         elif find_name(text) or (found and found.named.is_site):

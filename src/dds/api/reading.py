@@ -8,30 +8,31 @@ from pathlib import Path
 from typing import Any
 
 from dds.api import names
-from dds.api.arguments import content_id, patterns
-from dds.api.checking import checking
+from dds.api.arguments import content_id, link_in, patterns
+from dds.api.checking import RULES, argument, checking
 from dds.api.connection import Connection, silent
 from dds.api.costs import read_consent
 from dds.api.file import File, refuse_directory
 from dds.api.incoming import local_path
-from dds.api.names import Version
+from dds.api.names import Update, Version
 from dds.api.results import (
     Entry,
     HomeContent,
     Stat,
+    entry_of,
     home_content_of,
     stat_of,
 )
+from dds.client.link_lookup import Domains
 from dds.client.links import Link, link_text, parse_path
 from dds.client.name_uses import ALL_OBJECTS
 from dds.client.named_links import find_name
 from dds.client.payment.read_quoter import ReadConsent
-from dds.client.read.opened import OpenedContent
 from dds.client.read.tree_changes import Change
 from dds.client.results import Progress
 from dds.content.names import default_name
-from dds.primitives.cid import CID
-from dds.primitives.errors import PrivateError
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import InputError, PrivateError, UnavailableError
 from dds.primitives.time_span import When
 from dds.storage.client_state.selection import Selection
 
@@ -48,16 +49,13 @@ class Reading(Connection):
             InputError: neither a site, a history nor a ContentID.
             NotFoundError: nothing is published there. UnavailableError: too few holders of the name answer.
         """
-        from dds.client.sites.reading import site_names
-        from dds.client.sites.site_head import site_address
-
         client, _ = self._opened()
-        if at is None and "/" not in content and content in await site_names(client):
-            content = (await site_address(client, content)).name
+        if at is None:
+            content = await self._address_of(content)
         if own := await names.link_of(client, content, at):
             return link_text(own.cid, own.key) + (f"/{own.path}" if own.path else "")
         text, named = await self._links.follow(content), find_name(content)
-        link = parse_path(text)
+        link = link_in(text)
         if text == content or (named is not None and not (named.before or named.host)):
             return text
         return link_text(link.cid, link.key) + (f"/{link.path}" if link.path else "")
@@ -202,11 +200,50 @@ class Reading(Connection):
         )
         return target
 
-    async def ls(self, content: str, *, at: When | None = None) -> AsyncGenerator[Entry]:
-        """A directory's entries: `async for entry in client.ls(...)`. A file or symbolic link is listed as itself."""
-        async with aclosing(File(await self._open(content, at, follow_symlinks=False)).entries()) as entries:
+    async def ls(
+        self,
+        content: str,
+        *,
+        at: When | None = None,
+        after: str | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> AsyncGenerator[Entry]:
+        """A directory's entries: `async for entry in client.ls(...)`. A file or symbolic link is listed as itself.
+        With `after`, `limit` or `reverse` they are sorted by name, and begin behind the name `after`.
+        """
+        if limit is not None and limit < 0:
+            raise InputError(f"the limit is {limit}", hint="give a whole number of at least 0")
+        (client, _), link = self._opened(), await self._find(content, at)
+        opened = await client.open(link.cid, link.path, link.key)
+        if opened.kind == "directory" and (after is not None or limit is not None or reverse):
+            entries = self._pager.page(opened, link.key, after=after or "", limit=limit, reverse=reverse)
+        else:
+            entries = opened.entries()
+        async with aclosing(entries):
             async for entry in entries:
-                yield entry
+                yield entry_of(entry)
+
+    async def watch(self, address: str, *, since: str | None = None) -> AsyncGenerator[Update]:
+        """Each new version of a site, or of ADDRESS/PATH: `async for update in client.watch(address)`. It waits out outages,
+        and ends when the client is closed. The first update is the present version, with all its paths. With `since`, the
+        `content` of an update, it has only what has changed since then.
+
+        Raises:
+            NotFoundError: nothing is published there. InputError: it is a ContentID, which never changes.
+        """
+        from dds.client.sites.following import follow_site
+
+        client, _ = self._opened()
+        former = None if since is None else content_id(argument("since", since, RULES["content"]))
+        name, slash, path = address.partition("/")
+        text = await Domains(client.home).follow(await self._address_of(name) + slash + path)
+        if (named := find_name(text)) is None:
+            content_id(text)
+            raise InputError("a ContentID never changes", hint="give the address of a site")
+        async with aclosing(follow_site(client, named, former)) as updates:
+            async for update in updates:
+                yield Update(cid_text(update.content), update.changes, update.is_full)
 
     async def block(self, cid: str, *, within: str | None = None) -> bytes:
         """One raw block. `within` names the content that has it; omit it for a root, or for a block that an earlier one
@@ -222,7 +259,8 @@ class Reading(Connection):
         client, _ = self._opened()
         address = named.name if (named := find_name(content)) else ""
         cid = await self._version(content, at)
-        return stat_of(await client.stat(cid, as_listed=True, address=address, measure=measure))
+        key = b"" if at is not None else parse_path(await self._links.follow(content)).key
+        return stat_of(await client.stat(cid, as_listed=True, address=address, measure=measure, key=key))
 
     async def link(self, content: str, *, at: When | None = None) -> str:
         """The link, including the key, of private content stored with this home's identity. It opens the whole object, and
@@ -240,6 +278,15 @@ class Reading(Connection):
         name = name and await names.typed(client, name, ALL_OBJECTS)
         return [home_content_of(row) for row in (await client.contents(Selection(name, pattern, limit))).contents]
 
+    async def _address_of(self, text: str) -> str:
+        """Turn the name of one of this home's sites into its address. Other text is returned unchanged."""
+        from dds.client.sites.reading import site_names
+        from dds.client.sites.site_head import is_site_name, site_address
+
+        client, _ = self._opened()
+        is_own = is_site_name(text) and not find_name(text) and text in await site_names(client)
+        return (await site_address(client, text)).name if is_own else text
+
     async def _version(self, text: str, at: When | None) -> CID:
         """A link's ContentID. A name needs `at`."""
         client, _ = self._opened()
@@ -247,11 +294,6 @@ class Reading(Connection):
             return await names.one_content(client, self._links, text, at)
         names.require_link(text)
         return content_id(await self._links.follow(text))
-
-    async def _open(self, content: str, at: When | None, *, follow_symlinks: bool) -> OpenedContent:
-        client, _ = self._opened()
-        link = await self._find(content, at)
-        return await client.open(link.cid, link.path, link.key, follow_symlinks=follow_symlinks)
 
     async def _find(self, text: str, at: When | None = None) -> Link:
         """Resolve a link, or a name with `at`, to its ContentID, path and key. Only a name gives a file name."""
@@ -297,10 +339,12 @@ class Opening:
         at: When | None = None,
         follow_symlinks: bool = True,
         max_cost: str | int | None = None,
+        finds_type: bool = True,
     ) -> None:
+        """Without `finds_type`, the caller calls `File._find_type` if it needs the media type, which may cost a block."""
         self._consent = read_consent(max_cost, is_open_ended=True)
         self._client, self._content, self._follow_symlinks = client, content, follow_symlinks
-        self._at = at
+        self._at, self._finds_type = at, finds_type
         self._file: File | None = None
 
     async def _open(self) -> File:
@@ -310,7 +354,12 @@ class Opening:
         async with quoter.paying(settle=False):
             opened = await client.open(link.cid, link.path, link.key, follow_symlinks=self._follow_symlinks)
         await quoter.expect(opened.size)
-        return File(opened, quoter)
+        name = link.path.rpartition("/")[2] or link.filename
+        file = File(opened, quoter, name or (await client.name_inside(link.cid, link.key) if link.key else ""))
+        if self._finds_type:
+            with suppress(UnavailableError):  # other parts may be readable
+                await file._find_type()
+        return file
 
     def __await__(self) -> Generator[Any, None, File]:
         return self._open().__await__()

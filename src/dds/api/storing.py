@@ -8,11 +8,12 @@ import os
 from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
+from datetime import timedelta
 from os import PathLike
 from typing import Unpack
 
 from dds.api import names
-from dds.api.arguments import Options, checked_term, put_options
+from dds.api.arguments import Options, checked_term, put_options, ttl_seconds
 from dds.api.backups import BackedUp, BackupOptions, backed_up_of, request_of
 from dds.api.checking import argument, checking
 from dds.api.connection import silent
@@ -186,6 +187,7 @@ class Storing(Reading):
         name: str,
         *,
         keep: int | None = None,
+        ttl: str | int | timedelta | None = None,
         ttl_s: int | None = None,
         allow_empty: bool = False,
         max_cost: str | int | None = None,
@@ -196,7 +198,8 @@ class Storing(Reading):
 
         Args:
             keep: how many versions to keep; older ones are removed. Default: as before, or 10.
-            ttl_s: how long readers may cache the address. Default: as before, or 60.
+            ttl: how long readers may cache the address: "30s", seconds or a timedelta. Default: as before, or 60 s.
+            ttl_s: the same, in seconds.
             allow_empty: replace the site even if `source` is empty.
 
         Raises:
@@ -206,6 +209,7 @@ class Storing(Reading):
         from dds.client.sites.sites import publish
 
         client, home = self._opened()
+        ttl_s = ttl_s if ttl is None else ttl_seconds(ttl)
         await self._check_opened(source, options)
         chosen = put_options({**options_for(source, options), "segment": True})
         async with self._paying(max_cost, "publishing") as confirm, as_path(source, home.spool_dir, "") as path:

@@ -9,21 +9,25 @@ It runs a `Client` on an event loop in a background thread. Any thread may call 
 
 from __future__ import annotations
 
+import asyncio
 import io
 import os
 import threading
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
-from functools import partial
+from datetime import timedelta
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack
+from weakref import WeakSet
 
 from dds.api.arguments import Options
 from dds.api.backups import BackedUp, BackupOptions
 from dds.api.checking import checked, checking
 from dds.api.client import Client
 from dds.api.loop_thread import LoopThread
-from dds.api.names import Version
+from dds.api.names import Update, Version
+from dds.api.reading import Opening
 from dds.api.results import (
     Audited,
     Compacted,
@@ -48,6 +52,7 @@ from dds.client.results import UnfinishedPut
 from dds.primitives.errors import InputError
 from dds.primitives.time_span import When
 from dds.primitives.units import KIB
+from dds.runtime.tasks import cancel_all
 from dds.storage.homes.home import home_path
 
 if TYPE_CHECKING:
@@ -98,7 +103,7 @@ class SyncClient:
         except BaseException:
             thread.close()
             raise
-        self._session = client, thread
+        self._session, self._watches = (client, thread), WeakSet[SyncWatch]()
         self._process = os.getpid()
         _open.add(self)
 
@@ -142,6 +147,8 @@ class SyncClient:
         if self in _open:
             _open.discard(self)
             try:
+                for watch in list(self._watches):
+                    watch.close()
                 self._run(self._client.__aexit__(failure))
             finally:
                 self._thread.close()
@@ -217,6 +224,7 @@ class SyncClient:
         name: str,
         *,
         keep: int | None = None,
+        ttl: str | int | timedelta | None = None,
         ttl_s: int | None = None,
         allow_empty: bool = False,
         max_cost: str | int | None = None,
@@ -226,7 +234,15 @@ class SyncClient:
         """As `Client.publish`; `progress` is called in another thread."""
         return self._run(
             self._client.publish(
-                source, name, keep=keep, ttl_s=ttl_s, allow_empty=allow_empty, max_cost=max_cost, progress=progress, **options
+                source,
+                name,
+                keep=keep,
+                ttl=ttl,
+                ttl_s=ttl_s,
+                allow_empty=allow_empty,
+                max_cost=max_cost,
+                progress=progress,
+                **options,
             )
         )
 
@@ -465,9 +481,22 @@ class SyncClient:
         )
         return self._run(work)
 
-    def ls(self, content: str, *, at: When | None = None) -> Iterator[Entry]:
+    def watch(self, address: str, *, since: str | None = None) -> SyncWatch:
+        """As `Client.watch`: `for update in client.watch(address)`. The result's `close` ends that loop, from any thread."""
+        self._watches.add(watch := SyncWatch(self._client.watch(address, since=since), self._thread))
+        return watch
+
+    def ls(
+        self,
+        content: str,
+        *,
+        at: When | None = None,
+        after: str | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> Iterator[Entry]:
         """As `Client.ls`."""
-        entries = self._client.ls(content, at=at)
+        entries = self._client.ls(content, at=at, after=after, limit=limit, reverse=reverse)
         try:
             while (entry := self._run(_next(entries))) is not None:
                 yield entry
@@ -530,10 +559,49 @@ class SyncFile(io.BufferedReader):
     def __init__(self, raw: RawFile) -> None:
         super().__init__(raw, BUFFER_BYTES)
         self.size, self.content = raw.file.size, raw.file.content
+        self._raw = raw
+
+    @cached_property
+    def media_type(self) -> str:
+        """As `File.media_type`."""
+        return self._raw._thread.run(self._raw.file._find_type())
+
+
+class SyncWatch(Iterator[Update]):
+    """The iterator returned by `SyncClient.watch`. It ends at `close`, at the end of `with`, or with its client."""
+
+    def __init__(self, updates: AsyncGenerator[Update], thread: LoopThread) -> None:
+        self._updates, self._thread, self._is_closed = updates, thread, False
+        self._waiting: set[asyncio.Task[Any]] = set()
+
+    def __next__(self) -> Update:
+        with suppress(asyncio.CancelledError):
+            if not self._is_closed and (update := self._thread.run(self._next())) is not None:
+                return update
+        raise StopIteration
+
+    async def _next(self) -> Update | None:
+        self._waiting = set(filter(None, [asyncio.current_task()]))
+        return None if self._is_closed else await anext(self._updates, None)
+
+    def close(self) -> None:
+        if not self._is_closed:
+            self._is_closed = True
+            self._thread.run(self._end())
+
+    async def _end(self) -> None:
+        await cancel_all(self._waiting)
+        await self._updates.aclose()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
 
 
 async def _opened(client: Client, content: str, at: When | None, max_cost: str | int | None) -> File:
-    return await client.open(content, at=at, max_cost=max_cost)
+    return await Opening(client, content, at=at, max_cost=max_cost, finds_type=False)
 
 
 async def _next(entries: AsyncGenerator[Entry]) -> Entry | None:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from dds.client.links import is_plain_name, parse_link
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import InputError
+from dds.primitives.errors import InputError, UnknownNameError
 from dds.primitives.text import printable, valid_name
 from dds.protocol.histories import LABEL_MARK, Version, labels_of, source_text, with_runs
 from dds.protocol.references import SHARE_PREFIX, SITE_PREFIX, Role
@@ -277,7 +277,7 @@ def require_not_removed(catalog: Catalog, text: str, command: Callable[[str], st
             undo = command(shlex.join(["restore", word, *["--erased"] * each.is_erased]))
             what = shown(name) + (f", from {source_text(source)}," if source and source.path else "")
             message = f"{what} was {'erased' if each.is_erased else 'removed'} on {date_text(each.removed_ms)}"
-            raise InputError(message, hint=f"while nodes still have it, this brings it back: {undo}") from None
+            raise UnknownNameError(message, hint=f"while nodes still have it, this brings it back: {undo}") from None
 
 
 def without_versions(text: str) -> InputError:
@@ -285,7 +285,7 @@ def without_versions(text: str) -> InputError:
     try:
         content = cid_text(parse_link(text).cid)
     except InputError:
-        return InputError(
+        return UnknownNameError(
             f"nothing in this home is named {shown(split_name(text)[0] or text)}", hint="see the names with: dds list"
         )
     return InputError(

@@ -34,7 +34,7 @@ from dds.client.writer import ContentWriter
 from dds.erasure.geometry import ARCHIVES
 from dds.ledger_client.spending import quoted
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, InputError, InsufficientBalance
+from dds.primitives.errors import DDSError, InputError, InsufficientBalance, PrivateError
 from dds.primitives.ids import NodeID, SegmentID, parse_id
 from dds.primitives.text import counted
 from dds.protocol.references import POSTS_NAME
@@ -155,15 +155,26 @@ class ClientSession(ContentWriter):
                 moved.notes.extend(await needed.extend(moved.payment.until_ms))
         return self._changed(moved)
 
-    async def stat(self, content: CID, *, as_listed: bool = False, address: str = "", measure: bool = False) -> ContentStat:
+    async def stat(
+        self, content: CID, *, as_listed: bool = False, address: str = "", measure: bool = False, key: bytes = b""
+    ) -> ContentStat:
         """With `as_listed`, this home's objects get the dates that `contents` shows, and the nines cover all that they need.
-        Holders then have their names. `address`: the name that led to the content.
+        Holders then have their names. `address`: the name that led to the content. Private content gets the kind and size
+        of its plaintext if it is this home's or `key` opens it, and otherwise the kind "private".
         """
         from dds.client.read.locations import with_names
 
         found = await self._log.with_term(await super().stat(content, measure=measure))
         if not as_listed:
             return found
+        if private := await asyncio.to_thread(self._catalog.care.private, content):
+            found = replace(found, kind=private.kind, content_bytes=private.size_bytes)
+        elif found.kind == "directory" and found.losses_survived >= 0:
+            try:
+                if (inside := await self.open(content, "", key)).cid != content:
+                    found = replace(found, kind=inside.kind, content_bytes=inside.size)
+            except DDSError as error:  # the segments show any damage
+                found = replace(found, kind="private") if isinstance(error, PrivateError) else found
         return await with_names(await self.with_listed_dates(await self.with_links(found, address)), self.network)
 
     async def with_links(self, stat: ContentStat, address: str = "") -> ContentStat:

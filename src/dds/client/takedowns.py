@@ -22,7 +22,15 @@ from dds.client.target_links import TargetLink, listed_names, parse_target
 from dds.client.undo.removed import Removed, find_removed
 from dds.client.write.local_puts import held_here, notes_of
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
-from dds.primitives.errors import DDSError, FormatError, InputError, NotFoundError, RemoteError, UnavailableError
+from dds.primitives.errors import (
+    DDSError,
+    FormatError,
+    InputError,
+    NotFoundError,
+    RemoteError,
+    UnavailableError,
+    UnknownNameError,
+)
 from dds.primitives.ipns_names import ed25519_public
 from dds.primitives.text import counted, printable
 from dds.protocol.histories import History, Version
@@ -205,7 +213,7 @@ class Targets:
         if "://" in text:
             parse_link(text)  # raises the reason
         hint = "give a link, a ContentID, or a name from 'dds list' or 'dds list --removed'"
-        raise InputError(f"{_shown(text)} was not stored from this home", hint=hint)
+        raise UnknownNameError(f"{_shown(text)} was not stored from this home", hint=hint)
 
     async def _linked(self, link: TargetLink, steps: int = STEPS_MAX) -> _Target:
         if link.content is not None:
@@ -225,7 +233,9 @@ class Targets:
         if not steps or not (further.content or further.address):
             if anchors:
                 return _Target([], anchors=anchors, paths=link.paths)
-            raise InputError(f"this home knows no site at {link.address}", hint="give the site's name, or its address k51…")
+            raise UnknownNameError(
+                f"this home knows no site at {link.address}", hint="give the site's name, or its address k51…"
+            )
         paths = tuple(f"{further.paths[0]}/{path}".strip("/") for path in link.paths)
         target = await self._linked(replace(further, paths=paths), steps - 1)
         if not anchors:

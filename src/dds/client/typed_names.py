@@ -21,7 +21,7 @@ from dds.client.name_uses import Use
 from dds.client.named_links import find_name
 from dds.client.own_names import RIVALS_SHOWN_MAX, look_up_path, of_history, shown, site_in, split_name
 from dds.client.target_links import to_look_up
-from dds.primitives.errors import InputError
+from dds.primitives.errors import InputError, UnknownNameError
 from dds.primitives.text import counted, printable, valid_name
 from dds.primitives.units import human_bytes
 from dds.protocol.histories import LABEL_MARK, History
@@ -206,7 +206,7 @@ def _not_stored(catalog: Catalog, text: str) -> InputError:
         if catalog.called(valid_name(path.parts[at])):
             hint = f"for what was stored elsewhere under that name, give {_quoted('/'.join(path.parts[at:]))}"
             break
-    return InputError(f"this machine has stored nothing from {printable(str(path))}", hint=hint)
+    return UnknownNameError(f"this machine has stored nothing from {printable(str(path))}", hint=hint)
 
 
 def _joined(name: str, path: str) -> str:

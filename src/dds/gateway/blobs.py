@@ -19,24 +19,24 @@ from dds.client.discovery.network import Network
 from dds.client.read.by_digest import digest_of, first_found
 from dds.client.read.labelled import best_value
 from dds.client.read.opened import OpenedContent
+from dds.client.read.sniffing import media_type
 from dds.client.uploads.keeper import Keeper, with_rows
+from dds.content.media_types import TEXT, UNKNOWN, type_by_name
 from dds.gateway import headers
 from dds.gateway.address import Place
 from dds.gateway.errors import Deleted, NotServed, Refusal
-from dds.gateway.files import media_type
 from dds.gateway.interfaces import Contents, Refused
 from dds.gateway.reply import Answer, GatewayRequest, part_of
-from dds.gateway.types import TEXT, UNKNOWN, type_by_name
 from dds.gateway.walk import Reading, Step
 from dds.platforms.shielding import shielded
 from dds.primitives.cid import CID, RAW, cid_from_bytes, cid_from_digest, cid_text
 from dds.primitives.errors import FormatError, InputError, IntegrityError, NotFoundError
+from dds.protocol.file_responses import INERT
 from dds.protocol.uploads import Blob
 from dds.runtime.tasks import cancel_all
 from dds.wire.labels import blob_label
 
 BLOB_PATH: Final = re.compile(r"/(?P<digest>[0-9a-fA-F]{64})(?P<ending>\.[\w.+-]{0,20})?", re.ASCII)
-INERT: Final = "sandbox; default-src 'none'; img-src 'self' data:; media-src 'self'; style-src 'unsafe-inline'"
 VERIFIED_KEPT_MAX: Final = 16_384
 SEARCHES_MAX: Final = 256  # for large blobs, at once
 HASHED_AT_ONCE: Final = 4

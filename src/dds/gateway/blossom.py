@@ -16,13 +16,13 @@ import msgspec
 from aiohttp import web
 
 from dds.client.uploads.keeper import Keeper
+from dds.content.media_types import UNKNOWN, accepted_type, ending_of, type_by_name
 from dds.gateway import headers
 from dds.gateway.address import fields_of, split_host
 from dds.gateway.blobs import Blobs
 from dds.gateway.bodies import Writes, as_refusals, body_pieces, read_body, spooled
 from dds.gateway.errors import Refusal, refusal_of
 from dds.gateway.interfaces import Refused
-from dds.gateway.types import UNKNOWN, accepted_type, ending_of, type_by_name
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
 from dds.primitives.errors import DDSError, FormatError
 from dds.protocol.uploads import Policy, Upload

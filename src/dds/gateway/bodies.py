@@ -15,8 +15,8 @@ from aiohttp import ClientPayloadError, HttpVersion11, web
 from aiohttp.http import HttpProcessingError
 
 from dds.client.uploads.store import Received
+from dds.content.media_types import SNIFFED_BYTES
 from dds.gateway.errors import Refusal
-from dds.gateway.types import SNIFFED_BYTES
 from dds.primitives.errors import DDSError
 from dds.primitives.units import GIB, KIB
 from dds.protocol import uploads

@@ -20,6 +20,7 @@ from dds.primitives.errors import (
     StorageError,
     UnavailableError,
 )
+from dds.protocol.file_responses import RangeOutside
 
 RETRY_AFTER_S: Final = 10
 
@@ -53,6 +54,12 @@ class Refusal(Exception):
     def is_passing(self) -> bool:
         """Whether the same request may soon succeed."""
         return self.status in (HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT)
+
+
+class RangeNotSatisfiable(Refusal):
+    def __init__(self, outside: RangeOutside) -> None:
+        super().__init__(416, str(outside))
+        self.size = outside.size
 
 
 def is_unservable(error: Exception) -> bool:

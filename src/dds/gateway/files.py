@@ -5,11 +5,16 @@ Source: the IPFS specification of the path gateway.
 
 from __future__ import annotations
 
-import contextlib
 from dataclasses import replace
 from typing import Final
 
 from dds.client.read.opened import OpenedContent
+from dds.client.read.sniffing import media_type, start_of
+from dds.content.media_types import (
+    GZIP,
+    SVG,
+    type_by_start,
+)
 from dds.gateway import headers
 from dds.gateway.address import Redirect
 from dds.gateway.errors import Refusal
@@ -17,13 +22,10 @@ from dds.gateway.formats import TYPES, Form
 from dds.gateway.listing import PAGES_MAX, read_page
 from dds.gateway.pages import VERSION, listing_page
 from dds.gateway.reply import Answer, GatewayRequest, about, not_in, part_of
-from dds.gateway.types import CHARSET_BYTES_MAX, GZIP, SNIFFED_BYTES, SVG, is_json, type_by_name, type_by_start, with_charset
 from dds.gateway.walk import Found, Reading, is_data
 from dds.primitives.errors import NoEntryError
-from dds.primitives.units import MIB
 
 INDEX: Final = b"index.html"
-JSON_LOOKED_MAX: Final = MIB  # a larger file without an extension is served as text
 
 
 async def file_or_directory(asked: GatewayRequest, reading: Reading, found: Found) -> Answer | Redirect:
@@ -88,7 +90,7 @@ async def file_headers(asked: GatewayRequest, opened: OpenedContent, found: Foun
 
 
 async def _is_svgz(opened: OpenedContent, name: str) -> bool:
-    return name.lower().endswith(".svgz") and type_by_start(await _start_of(opened)) == GZIP
+    return name.lower().endswith(".svgz") and type_by_start(await start_of(opened)) == GZIP
 
 
 def send_file(asked: GatewayRequest, opened: OpenedContent, made: dict[str, str]) -> Answer:
@@ -98,29 +100,6 @@ def send_file(asked: GatewayRequest, opened: OpenedContent, made: dict[str, str]
     served = part_of(asked, made, opened.size, lambda start, stop: opened.read_range(start, stop))
     served.file = opened.cid
     return served
-
-
-async def media_type(opened: OpenedContent, name: str) -> str:
-    """Determine the media type from the name, or else from the first bytes."""
-    type_ = type_by_name(name)
-    if type_ is not None and not type_.startswith("text/"):
-        return type_
-    start = await _start_of(opened)
-    may_be_json = type_ is None and start.lstrip()[:1] in (b"{", b"[") and opened.size <= JSON_LOOKED_MAX
-    if may_be_json and is_json(await opened.read()):
-        return TYPES[Form.JSON]
-    return with_charset(type_ or type_by_start(start), start)
-
-
-async def _start_of(opened: OpenedContent) -> bytes:
-    """Read at least SNIFFED_BYTES, plus the rest of the same blocks, up to CHARSET_BYTES_MAX."""
-    start = b""
-    async with contextlib.aclosing(opened.read_range(0, CHARSET_BYTES_MAX, sure=0)) as pieces:
-        async for piece in pieces:
-            start += piece
-            if len(start) >= SNIFFED_BYTES:
-                break
-    return start
 
 
 async def _listing(asked: GatewayRequest, reading: Reading, found: Found) -> Answer:

@@ -21,9 +21,8 @@ from aiohttp import web
 from dds.gateway import headers
 from dds.gateway.board import Board
 from dds.gateway.compression import takes_gzip
-from dds.gateway.errors import RETRY_AFTER_S, Refusal
+from dds.gateway.errors import RETRY_AFTER_S, RangeNotSatisfiable, Refusal
 from dds.gateway.pages import error_page
-from dds.gateway.ranges import RangeNotSatisfiable
 from dds.gateway.reply import Answer
 from dds.gateway.response_cache import SMALL_BYTES_MAX, Request, ResponseCache, Terms
 from dds.primitives.cid import CID

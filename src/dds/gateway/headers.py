@@ -7,7 +7,6 @@ Source: the IPFS specification of the path gateway; RFC 6266, RFC 8187, RFC 9110
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from typing import Final
 from urllib.parse import quote
@@ -50,7 +49,6 @@ COMMON: Final = {**CORS, "Vary": f"Accept, {VARY_BY_HOST}"}
 ON_SHARED_ORIGIN: Final = {"Content-Security-Policy": SANDBOX, "X-Content-Type-Options": "nosniff"}
 
 _OF_PROXIES: Final = ("X-Forwarded-For", "Via", "Forwarded", "CDN-Loop")
-_TAG: Final = re.compile(r'(?:W/)?"[^"]*"')
 
 
 def completed(asked: Mapping[str, str], made: Mapping[str, str]) -> dict[str, str]:
@@ -86,15 +84,6 @@ def _vary_for(asked: Mapping[str, str], vary: str) -> str:
 def for_seconds(seconds: int) -> str:
     """Cache-Control of a mutable resource."""
     return f"public, max-age={seconds}"
-
-
-def lists_etag(listed: str, etag: str, *, is_strong: bool = False) -> bool:
-    """Whether a list of tags names `etag`. If-None-Match compares weakly, If-Match strongly (RFC 9110, 8.8.3.2)."""
-    if listed.strip() == "*":
-        return True
-    if is_strong:
-        return not etag.startswith("W/") and etag in _TAG.findall(listed)
-    return etag.removeprefix("W/") in (tag.removeprefix("W/") for tag in _TAG.findall(listed))
 
 
 def disposition(kind: str, name: str) -> str:

@@ -15,9 +15,9 @@ from dds.client.results import Progress
 from dds.client.session import ClientSession
 from dds.client.uploads.access import Decisions
 from dds.client.uploads.store import PHOTO_PUTS_MAX, Uploads, open_uploads
+from dds.content.media_types import UNKNOWN, type_by_name, uploaded_type
 from dds.gateway.bodies import PIECE_BYTES_MAX, spooled
 from dds.gateway.owner_lists import read_owner_list
-from dds.gateway.types import UNKNOWN, type_by_name, uploaded_type
 from dds.primitives.encoding import decode_text
 from dds.primitives.errors import InputError
 from dds.primitives.text import counted

@@ -9,6 +9,7 @@ from dds.gateway.names import RECORD_ENDING, Names
 from dds.gateway.reply import Answer
 from dds.primitives.hashing import sha256
 from dds.primitives.ipns_names import read_key
+from dds.protocol.file_responses import lists_etag
 
 
 async def record_answer(names: Names, name: str, if_none_match: str, filename: str = "") -> Answer:
@@ -24,6 +25,6 @@ async def record_answer(names: Names, name: str, if_none_match: str, filename: s
         "Content-Disposition": headers.disposition("attachment", filename or name + RECORD_ENDING),
         "X-Content-Type-Options": "nosniff",
     }
-    if headers.lists_etag(if_none_match, made["ETag"]):
+    if lists_etag(if_none_match, made["ETag"]):
         return Answer(304, made)
     return Answer(200, made, record.raw, len(record.raw))

@@ -11,12 +11,12 @@ from urllib.parse import unquote
 from dds.gateway import headers
 from dds.gateway.address import Place, fields_of
 from dds.gateway.compression import Compressor
-from dds.gateway.errors import Refusal
+from dds.gateway.errors import RangeNotSatisfiable, Refusal
 from dds.gateway.formats import TYPES, Form, Wanted, read_form
 from dds.gateway.names import Resolution
-from dds.gateway.ranges import read_range
 from dds.gateway.walk import Found
 from dds.primitives.cid import CID
+from dds.protocol.file_responses import RangeOutside, lists_etag, read_range
 from dds.runtime.file_streams import Pieces, Span
 
 _PERCENT_ENCODED: Final = re.compile(r"(?:[\w.~-]|%[0-9A-F]{2})+", re.ASCII)
@@ -81,9 +81,9 @@ class GatewayRequest:
         Raises:
             Refusal: If-Match names another version.
         """
-        if (required := self.header("if-match")) and not headers.lists_etag(required, etag, is_strong=True):
+        if (required := self.header("if-match")) and not lists_etag(required, etag, is_strong=True):
             raise Refusal(412, "If-Match does not match the current ETag")
-        return bool(cached := self.header("if-none-match")) and headers.lists_etag(cached, etag)
+        return bool(cached := self.header("if-none-match")) and lists_etag(cached, etag)
 
 
 def about(asked: GatewayRequest, found: Found, etag: str, keep: str = headers.IMMUTABLE) -> dict[str, str]:
@@ -104,7 +104,10 @@ def part_of(asked: GatewayRequest, made: dict[str, str], size: int, read: Callab
     """
     made["Accept-Ranges"] = "bytes"
     text = asked.header("range")
-    span = read_range(text, asked.header("if-range"), made["ETag"], size) if text else None
+    try:
+        span = read_range(text, asked.header("if-range"), made["ETag"], size) if text else None
+    except RangeOutside as outside:
+        raise RangeNotSatisfiable(outside) from None
     if span is None:
         return Answer(200, made, read(0, size), size, span=Span(read, 0, size))
     start, stop = span

@@ -17,6 +17,7 @@ import msgspec
 from aiohttp import web
 
 from dds.client.recent_work import HUNG_S
+from dds.content.media_types import UNKNOWN
 from dds.gateway import headers
 from dds.gateway.address import (
     FrontPage,
@@ -32,7 +33,7 @@ from dds.gateway.address import (
 )
 from dds.gateway.admission import Admission
 from dds.gateway.answers import answer
-from dds.gateway.blobs import BLOB_PATH, INERT, Blobs
+from dds.gateway.blobs import BLOB_PATH, Blobs
 from dds.gateway.blossom import Blossom
 from dds.gateway.board import Board
 from dds.gateway.certificates import Certificates, can_have_certificate
@@ -56,13 +57,13 @@ from dds.gateway.page import assets
 from dds.gateway.record_answer import record_answer
 from dds.gateway.reply import Answer, GatewayRequest
 from dds.gateway.response_cache import SMALL_BYTES_MAX, Request, Terms
-from dds.gateway.types import UNKNOWN
 from dds.gateway.visitors import Visitors
 from dds.primitives.cid import CID, RAW, codec_of
 from dds.primitives.errors import DDSError
 from dds.primitives.foreign_cid import is_kept
 from dds.primitives.ipns_names import is_dns_name
 from dds.protocol.erasure import CACHE_LEASE_MS
+from dds.protocol.file_responses import INERT
 from dds.runtime.file_streams import Pieces
 from dds.runtime.http_server import listening
 from dds.runtime.proxies import Origin, Proxies

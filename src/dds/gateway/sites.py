@@ -14,14 +14,16 @@ from typing import Final
 
 from dds.client.read.opened import OpenedContent
 from dds.client.read.private import find_envelope
+from dds.client.read.sniffing import media_type
 from dds.content.header_rules import HEADERS_NAME, HeaderRules, parse_headers, with_lifetime
+from dds.content.media_types import is_page, type_by_name
 from dds.content.redirect_rules import RULES_NAME
 from dds.gateway import headers
 from dds.gateway.address import Place, Redirect, path_text
 from dds.gateway.compression import is_compressible, takes_gzip
 from dds.gateway.data import data_block
 from dds.gateway.errors import Refusal
-from dds.gateway.files import INDEX, file_headers, file_or_directory, media_type, send_file
+from dds.gateway.files import INDEX, file_headers, file_or_directory, send_file
 from dds.gateway.reply import Answer, GatewayRequest
 from dds.gateway.site_paths import (
     PARSED_FILES_MAX,
@@ -31,7 +33,6 @@ from dds.gateway.site_paths import (
     other_spelling,
     read_rules,
 )
-from dds.gateway.types import is_page, type_by_name
 from dds.gateway.walk import Found, Reading, is_data
 from dds.primitives.cid import DAG_PB, cid_text, codec_of
 from dds.primitives.errors import NoEntryError

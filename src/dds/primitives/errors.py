@@ -29,6 +29,7 @@
        |- ContentRefused    a node's operator does not serve it
        |- LinkDown           this machine reaches too few hosts to blame any of them
        |- NotFoundError      no known node has it
+       |  `- UnknownNameError nothing in this home has the name; also an InputError
        |- HeadConflict       another writer has changed a head
        |- LogFenced          another writer has opened an append log
        |- LogSealed          new holders are copying the log
@@ -229,6 +230,10 @@ class ContentRefused(UnavailableError):
 
 class NotFoundError(UnavailableError):
     code = "not-found"
+
+
+class UnknownNameError(InputError, NotFoundError):
+    """Nothing in this home has the name. For compatibility it is an InputError too, and keeps that code and exit status."""
 
 
 class HeadConflict(UnavailableError):

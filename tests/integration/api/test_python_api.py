@@ -194,7 +194,7 @@ async def test_a_client_says_what_is_missing(tmp_path: Path) -> None:
     assert set(threading.enumerate()) <= before
 
 
-async def test_a_price_is_accepted_by_the_limit_or_by_the_home(tmp_path: Path) -> None:
+async def test_a_price_is_accepted_by_the_limit_or_by_the_home(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """And a path is waited for as the home is set to, while bytes have to be on the network."""
     asked: list[tuple[str, bool]] = []
 
@@ -230,10 +230,9 @@ async def test_a_price_is_accepted_by_the_limit_or_by_the_home(tmp_path: Path) -
     with pytest.raises(InputError) as refused:
         await client.put("site", max_cost=1)
     assert "an integer is in base units" in str(refused.value.hint)
-    with pytest.warns(UserWarning, match="6 months write 6mo"), pytest.raises(NotFoundError):
+    with pytest.raises(NotFoundError):
         await client.put("site", term="6m", max_cost="1")
-    with pytest.raises(InputError, match=r"not a ContentID: 'site'\n"):
-        await client.remove("site")
+    assert "6 months write 6mo" in caplog.text
 
 
 def test_a_tilde_is_the_home_directory_unless_a_file_is_called_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
+from dds.content.media_types import type_by_name, type_by_start, with_charset
 from dds.content.redirect_rules import RULES_BYTES_MAX, Rule, parse_rules
 from dds.gateway.address import FrontPage, Place, Redirect, read_address
 from dds.gateway.errors import Refusal
 from dds.gateway.formats import CarWanted, Form, read_car, read_form, span_of
-from dds.gateway.headers import disposition, lists_etag
-from dds.gateway.ranges import RangeNotSatisfiable, read_range
+from dds.gateway.headers import disposition
 from dds.gateway.redirects import find_rule
-from dds.gateway.types import type_by_name, type_by_start, with_charset
 from dds.primitives.cid import parse_cid
+from dds.protocol.file_responses import RangeOutside, lists_etag, read_range
 
 V1 = "bafybeigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"
 V0 = "QmbWqxBEKC3P8tqsKc98xmWNzrzDtRLMiMPL8wBuTGsMnR"  # the same
@@ -108,7 +108,7 @@ def test_a_range_is_what_the_header_says_or_the_whole() -> None:
     assert read("bytes=0-", size=0) is read("bytes=-1", size=0) is read("bytes=") is None
     assert read("BYTES=,99-, 6-16") == (6, 17) and read("bytes=30-" + "9" * 30) == (30, 31)
     for beyond in ("bytes=31-", "bytes=-0", "bytes=31-32,40-"):
-        with pytest.raises(RangeNotSatisfiable):
+        with pytest.raises(RangeOutside):
             read(beyond)
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dds.gateway.types import UNKNOWN, accepted_type, ending_of, is_allowed, type_by_start, uploaded_type
+from dds.content.media_types import UNKNOWN, accepted_type, ending_of, is_allowed, type_by_start, uploaded_type
 
 BOX, JPEG, PAGE = b"\0\0\0\x18ftyp", b"\xff\xd8\xff\xe0", b"<!doctype html><script></script>"
 

@@ -26,11 +26,10 @@ from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, HOT_CLASS
 from dds.ledger_client.spending import spending_limit
-from dds.primitives.errors import InputError, LimitError
+from dds.primitives.errors import InputError, LimitError, UnknownNameError
 from dds.primitives.text import counted
 from dds.primitives.time_span import Span
 from dds.protocol.buckets.changes import Transaction
-from dds.protocol.buckets.errors import NoSuchBucket
 from dds.protocol.buckets.history import History
 from dds.protocol.buckets.restoring import Plan, Planner, Selection, is_shared
 from dds.protocol.buckets.view import View
@@ -236,7 +235,7 @@ def _require_known(planner: Planner) -> list[str]:
     names = planner.bucket_names()
     if planner.selection.bucket and not names:
         hint = "see 'dds s3 list' and 'dds list --removed'; with --at, a restore also searches the restore points"
-        raise NoSuchBucket(f"there is no bucket {planner.selection.bucket[:100]!r}, and none was deleted lately", hint=hint)
+        raise UnknownNameError(f"there is no bucket {planner.selection.bucket[:100]!r}, and none was deleted lately", hint=hint)
     return names
 
 

@@ -52,14 +52,14 @@ async def stream_entries(root: Ref, path: str, fetch: Fetch, window: Window = RE
                 case _:
                     pass
             if len(waiting) == DESCRIBED_AT_ONCE:
-                for entry in await _describe_all(waiting, here, fetch):
+                for entry in await describe_all(waiting, here, fetch):
                     yield entry
                 waiting.clear()
-    for entry in await _describe_all(waiting, here, fetch):
+    for entry in await describe_all(waiting, here, fetch):
         yield entry
 
 
-async def _describe_all(refs: Sequence[tuple[str, Ref]], here: str, fetch: Fetch) -> list[Entry]:
+async def describe_all(refs: Sequence[tuple[str, Ref]], here: str, fetch: Fetch) -> list[Entry]:
     at_hand = await _fetch_together([ref for _, ref in refs], fetch)
 
     async def fetch_rest(wanted: Sequence[Ref]) -> list[bytes]:

@@ -131,6 +131,21 @@ async def describe(tree: Tree) -> tuple[str, int]:
     return _kind(node), _size(node)
 
 
+async def shard_entries(shard: Tree) -> dict[bytes, Ref]:
+    """All entries in and below one sub-shard of a directory."""
+    side = _Side(shard)
+    (node,) = await side.nodes([shard.ref])
+    if not isinstance(node, ShardNode):
+        raise FormatError("a sub-shard is not a shard of the same directory")
+    return (await _entries((side, side), _Pair("", None, shard.ref), None, node))[1]
+
+
+async def root_entries(directory: Tree) -> tuple[dict[bytes, Ref], list[Ref]]:
+    """The entries in a directory's own block, and its sub-shards."""
+    (node,), entries = await _Side(directory).nodes([directory.ref]), dict[bytes, Ref]()
+    return entries, _take(directory.ref, node, entries)
+
+
 def _batch(waiting: list[tuple[int, int, _Pair]]) -> list[_Pair]:
     pairs, size_bytes = list[_Pair](), 0
     while waiting and len(pairs) < BATCH_REQUESTS and size_bytes < BATCH_BYTES:

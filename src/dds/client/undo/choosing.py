@@ -16,7 +16,7 @@ from dds.client.sites.sites import promised_until
 from dds.client.undo.histories import outlived, removed_version
 from dds.client.undo.removed import Names, Removed
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import InputError, NotFoundError, UnavailableError
+from dds.primitives.errors import InputError, NotFoundError, UnavailableError, UnknownNameError
 from dds.primitives.text import counted, valid_name
 from dds.primitives.time_span import Span
 from dds.protocol.references import ADDRESS_PREFIX, SITE_PREFIX, Role
@@ -139,7 +139,7 @@ class Choice:
             hint = "see what can come back: dds list --removed. For a bucket, pass --bucket"
             if removed := self._restorable.called(name.partition("/")[0]):
                 hint = f"a directory comes back as a whole: restore {removed[0].entry.name}"
-            raise InputError(f"nothing called {valid_name(name)} was removed", hint=hint)
+            raise UnknownNameError(f"nothing called {valid_name(name)} was removed", hint=hint)
 
     async def _add_last(self, name: str, found: Sequence[Tombstone]) -> None:
         by_name = dict[str, list[Tombstone]]()

@@ -1,6 +1,6 @@
-"""The bytes of a file that Range and If-Range select. Source: RFC 9110, sections 13.1.5 and 14.
+"""Rules for serving a file over HTTP: ranges, entity tags, and what keeps a user's file from running scripts.
 
-Of several ranges only the first satisfiable one is sent; section 15.3.7 allows a subset.
+Source: RFC 9110, sections 13 and 14. Of several ranges only the first satisfiable one is sent; section 15.3.7 allows a subset.
 """
 
 from __future__ import annotations
@@ -8,17 +8,26 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from dds.gateway.errors import Refusal
-
+INERT: Final = "sandbox; default-src 'none'; img-src 'self' data:; media-src 'self'; style-src 'unsafe-inline'"
+_TAG: Final = re.compile(r'(?:W/)?"[^"]*"')
 _RANGE: Final = re.compile(r"([0-9]{0,100})-([0-9]{0,100})")
 
 
-class RangeNotSatisfiable(Refusal):
+class RangeOutside(Exception):
     """Every requested range starts past the end of the file."""
 
     def __init__(self, size: int) -> None:
-        super().__init__(416, f"the range is outside the file, which has {size} bytes")
+        super().__init__(f"the range is outside the file, which has {size} bytes")
         self.size = size
+
+
+def lists_etag(listed: str, etag: str, *, is_strong: bool = False) -> bool:
+    """Whether a list of tags names `etag`. If-None-Match compares weakly, If-Match strongly (RFC 9110, 8.8.3.2)."""
+    if listed.strip() == "*":
+        return True
+    if is_strong:
+        return not etag.startswith("W/") and etag in _TAG.findall(listed)
+    return etag.removeprefix("W/") in (tag.removeprefix("W/") for tag in _TAG.findall(listed))
 
 
 def read_range(text: str, if_range: str, etag: str, size: int) -> tuple[int, int] | None:
@@ -26,7 +35,7 @@ def read_range(text: str, if_range: str, etag: str, size: int) -> tuple[int, int
     empty (no Content-Range can describe it, and players open every file with `bytes=0-`).
 
     Raises:
-        RangeNotSatisfiable
+        RangeOutside
     """
     unit, _, ranges = text.strip().partition("=")
     if unit.lower() != "bytes" or not size or (if_range and if_range.strip() != etag):
@@ -45,5 +54,5 @@ def read_range(text: str, if_range: str, etag: str, size: int) -> tuple[int, int
             return None
     found = next(((start, stop) for start, stop in spans if start < stop), None)
     if spans and found is None:
-        raise RangeNotSatisfiable(size)
+        raise RangeOutside(size)
     return found
