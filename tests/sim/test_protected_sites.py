@@ -1,14 +1,11 @@
 """Sites keep their addresses through `dds key protect` and `revoke`, on the real programs in virtual time."""
 
-import asyncio
 from unittest.mock import patch
 
 import pytest
-from msgspec.structs import replace
 
 from dds.client.session import open_client
 from dds.client.stores.catalog.sync import CatalogSync
-from dds.storage.homes.working_key import working_key_of, write_key_info
 from harness.sim.tester.theft import sites as thief
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_restore import now, wait_days
@@ -65,9 +62,6 @@ async def daily_work(world):
     await it.dds(it.home, "site rollback blog --yes")
     await it.dds(it.home, "site renew blog --term 1y --yes")
     new = await publish(it, "new", "--term", "2y", name="new")
-    info = working_key_of(it.home.home)
-    write_key_info(it.home.home, replace(info, spares=info.spares[:1]))
-    assert "has used all" in await say(it, "publish", page(it, "more"), "--name", "more", "--yes", status=2)
     await it.dds(it.home, "rm", new["address"], "--erase", "--force", "--yes")
     await it.dds(it.home, "restore new --erased --yes")
     await it.dds(it.home, "endow new 0.0002 --yes")
@@ -177,18 +171,6 @@ async def the_address_has_no_place_for_a_build_key(world):
 
 def test_a_build_key_publishes_although_revoked_ones_fill_the_address(tmp_path):
     play(the_address_has_no_place_for_a_build_key, tmp_path)
-
-
-async def two_new_sites_at_once(world):
-    it, _ = await begin(world)
-    await protect(it)
-    await asyncio.gather(*(world.dds(it.home, "publish", page(it, each), "--name", each, "--yes") for each in "ab"))
-    sites = [await publish(it, each, name=each) for each in "ab"]
-    assert [await shown(it, each) for each in sites] == ["a", "b"]
-
-
-def test_two_new_sites_never_share_a_spare_address(tmp_path):
-    play(two_new_sites_at_once, tmp_path)
 
 
 async def an_erased_site_is_published_anew(world, is_protected, days):

@@ -63,6 +63,15 @@ def verify_tagged(public: bytes, signature: bytes, tag: bytes, network: str, pay
     return verify(public, signature, signed_message(tag, network, payload))
 
 
+def shared_secret(key: SigningKey, public: bytes) -> bytes:
+    """X25519 between two Ed25519 keys: each owner computes the same. Empty if `public` is no such key."""
+    secret = bindings.crypto_sign_ed25519_sk_to_curve25519(key.seed + key.public)
+    try:
+        return bindings.crypto_scalarmult(secret, bindings.crypto_sign_ed25519_pk_to_curve25519(public))
+    except CryptoError:
+        return b""
+
+
 def encrypt_to(public: bytes, message: bytes) -> bytes:
     """A libsodium sealed box that only the owner of an Ed25519 key can open.
 

@@ -45,6 +45,7 @@ class Later:
     entries: dict[CID, Entry] = field(default_factory=dict)  # and its last
     tombstones: dict[bytes, Tombstone] = field(default_factory=dict)  # by key
     private_names: Changes = field(default_factory=dict)
+    site_labels: dict[bytes, bytes] = field(default_factory=dict)  # as secrets; the first of each site
 
     def add(self, catalog: Changes, since_ms: int, now_ms: int) -> None:
         """Call it for the oldest first. A row that makes no sense is left out."""
@@ -58,6 +59,8 @@ class Later:
                     self._note_removal(wire.decode_tombstone(raw), since_ms, now_ms)
                 elif key.startswith(wire.PRIVATE_NAME_KEY):
                     self.private_names[key] = b""
+                elif key.startswith(wire.SECRET_KEY + wire.SITE_LABEL):
+                    self.site_labels.setdefault(key[1:], raw)
 
     def _note_removal(self, removal: Tombstone, since_ms: int, now_ms: int) -> None:
         content = CID(removal.content)

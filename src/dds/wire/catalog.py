@@ -32,6 +32,7 @@ PRIVATE_NAME_KEY: Final = b"n"  # then a name that was put privately; the value 
 PINS_KEY: Final = b"p"  # then a SegmentID; the value is its known pins, concatenated
 TOMBSTONE_KEY: Final = b"r"  # then a ContentID and a name; the value is a Tombstone
 SECRET_KEY: Final = b"s"  # then a name; the value is a secret that the identity cannot derive
+SITE_LABEL: Final = b"site/"  # then a site's name: the name of the secret that is its label
 NEED: Final = struct.Struct("<32sQBB")  # an item of an entry's `needs`: segment, stripes, k, n
 _NONCE: Final = bytes(12)  # every message has its own key
 

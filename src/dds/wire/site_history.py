@@ -82,6 +82,13 @@ class Delegation(Message, frozen=True):
     build_head: Annotated[bytes, Meta(min_length=SEED_BYTES, max_length=SEED_BYTES)] | None = None  # its signer's seed
 
 
+class Claim(Message, frozen=True):
+    """The address that a working key wants for a new site."""
+
+    name: str
+    delegation: Delegation
+
+
 class SitePoint(Message, frozen=True):
     """A restore point of a head that an address points at."""
 

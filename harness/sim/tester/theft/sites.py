@@ -6,19 +6,24 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 
+from msgspec.structs import replace
+
+from dds.client.discovery.network import Network
 from dds.client.objects.restore_points import RestorePoints
 from dds.client.replicated.heads.heads import VALIDITY_MS
 from dds.client.replicated.heads.keys import PublicHead
 from dds.client.session import ClientSession
-from dds.client.sites.delegation import spare_label
+from dds.client.sites.claims import claims_at, first_claim
+from dds.client.sites.labels import new_address, spare_labels
 from dds.client.sites.reading import site_names
 from dds.client.sites.site_head import SiteHead, find_site
 from dds.client.sites.sites import publish
 from dds.primitives.errors import DDSError
+from dds.storage.homes.working_key import working_key_of
 from dds.wire.codec import encode
 from dds.wire.heads import SEQUENCE_MAX
 from dds.wire.ipns import sign_record
-from dds.wire.site_history import History, SitePoint
+from dds.wire.site_history import Claim, History, SitePoint
 
 
 async def attack(client: ClientSession, names: Sequence[str] = ()) -> None:
@@ -30,9 +35,22 @@ async def attack(client: ClientSession, names: Sequence[str] = ()) -> None:
             await publish(client, page, name, keep=1)
         with suppress(DDSError):
             await _forge(client, name, await find_site(client, name))
-    for number, claim in enumerate((b"other", b"\xff", b"blog", b"../..")):
+    network = client.network
+    for label, claim in zip(spare_labels([network.key.public]), (b"other", b"\xff", b"blog", b"../.."), strict=False):
         with suppress(DDSError):
-            await RestorePoints(client.network, spare_label(client.network.key.public, number)).mark(claim)
+            await RestorePoints(network, label).mark(claim)
+    if (info := working_key_of(client.home)) is not None:
+        with suppress(DDSError):
+            await _forge_claims(network, info.root)
+
+
+async def _forge_claims(network: Network, root: bytes) -> None:
+    """A second claim of a name, an invalid name, and labels that lead to the root's own heads or to no key."""
+    made = new_address(network.key, root, network.name)
+    await claims_at(network, "").mark(b"garbage")
+    for name, label in ("../..", made.label), ("keys", "keys"), ("void", made.label[:9] + "a" * 52):
+        await first_claim(network, name, replace(made, label=label))
+    await claims_at(network, "0").mark(encode(Claim("blog", new_address(network.key, root, network.name))))
 
 
 async def _forge(client: ClientSession, name: str, head: SiteHead) -> None:

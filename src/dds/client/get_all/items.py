@@ -27,6 +27,7 @@ from dds.client.replicated.heads.holders import Poll, ledger_group
 from dds.client.replicated.log.keys import LogKey
 from dds.client.results import LeftOut, Progress
 from dds.client.session import ClientSession
+from dds.client.sites.delegation import site_of
 from dds.client.sites.history_access import possible_labels, unseal_own_site
 from dds.client.sites.reading import Site, site_among
 from dds.client.sites.site_head import is_site_name, label_of
@@ -146,7 +147,7 @@ class Holdings:
             self._take_catalog, (found or {}) if is_whole else base | (found or {}), base, pending
         )
         for name in sorted({each.owner for each in self._references(Role.ADDRESS)}):
-            await self._read_site(name, entries)
+            await self._read_site(name, entries.get(name, {}))
         rooms = {(DEFAULT_STORE, ROOM_BYTES)} | {
             (reference.owner, (each.size_bytes - ROOT_DATA_BYTES) // ANCHOR_ROOMS)
             for each in self.objects.values()
@@ -243,9 +244,9 @@ class Holdings:
             )
         return bool(state.value.confirmed or state.value.records or state.gaps)
 
-    def _take_catalog(self, changes: Changes, base: Changes, pending: Changes) -> dict[CID, Entry]:
-        """Returns the entries of the sites' heads."""
-        heads = {}
+    def _take_catalog(self, changes: Changes, base: Changes, pending: Changes) -> dict[str, dict[CID, Entry]]:
+        """Returns the entries of each site's heads."""
+        heads = dict[str, dict[CID, Entry]]()
         for key in changes.keys() | pending.keys():
             raw = pending.get(key) or changes.get(key)
             if key.startswith(SECRET_KEY) and raw:
@@ -261,8 +262,8 @@ class Holdings:
                     continue
                 if entry is not None:
                     self._take_entry(CID(key[1:]), entry)
-                    if any(each.role == Role.ADDRESS for each in references_of(entry)):
-                        heads[CID(key[1:])] = entry
+                    if site := site_of(entry):
+                        heads.setdefault(site, {})[CID(key[1:])] = entry
         self.choices = choose_versions(
             Version(content, note)
             for content, each in self.objects.items()
@@ -282,18 +283,17 @@ class Holdings:
     async def _read_site(self, name: str, heads: dict[CID, Entry]) -> None:
         """The catalog lists a site's address and the heads behind it, also those that it no longer leads to."""
         accounts = formers_among(self.secrets)
-        labels = possible_labels(name, [self.client.network.key.public, *accounts]) if is_site_name(name) else []
+        labels = possible_labels(name, [self.client.network.key.public, *accounts], self.secrets) if is_site_name(name) else []
         trusted = {self.client.heads.key(each).name for each in labels}
         names = {name.removeprefix(ADDRESS_PREFIX)} if name.startswith(ADDRESS_PREFIX) else set()
         trusted |= names
         for content, entry in heads.items():
-            if any(each.key == (Role.ADDRESS, name) for each in references_of(entry)):
-                names.update(await self._head_names(name, content, entry))
+            names.update(await self._head_names(name, content, entry))
         best = await site_among(self.client.heads, names, trusted, name)
         self.sites[name] = self._noting(best)
         if not name.startswith(ADDRESS_PREFIX):
             try:
-                self.sites[name] = await unseal_own_site(self.client, name, best.value, self.formers, accounts, self.home)
+                self.sites[name] = await unseal_own_site(self.client, name, best.value, self.formers, self.secrets, self.home)
             except FormatError as error:
                 (self.gaps if self.all_versions else self.doubts).append(Gap(f"the earlier versions of the site {name}", error))
         if best.value.live is None and not best.unreadable:

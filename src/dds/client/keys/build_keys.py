@@ -30,6 +30,7 @@ from dds.client.sites.history_access import count_exposed, seal_own_address
 from dds.client.sites.reading import site_names
 from dds.client.sites.site_head import (
     SiteHead,
+    address_key,
     change_site,
     commit_head,
     delegation_of,
@@ -244,7 +245,7 @@ async def _address(client: ClientSession, name: str, root: SigningKey | None) ->
         raise InputError("this needs the root key, which is not in this home", hint="pass --backup FILE")
     if (delegation := await delegation_of(client, name, ask=True)) is None:
         raise NotFoundError(f"this key has published no site called {name}", hint="use a home that publishes it")
-    address = SiteHead(site_key(client, root, name, delegation.label), None, History())
+    address = SiteHead(address_key(client, root, name, delegation.label), None, History())
     await repoint(client, address, delegation)  # an interrupted command may not have got that far
     return root, await read_head(client, address.key), delegation
 

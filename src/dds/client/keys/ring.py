@@ -11,7 +11,6 @@ from typing import Final
 
 from dds.client.discovery.network import Network, open_network
 from dds.client.payment.books import find_all
-from dds.client.sites.delegation import spare_addresses
 from dds.ledger.key_records import WorkingKey
 from dds.ledger.records import ACCOUNTS, KEY_RINGS, WORKING_KEYS
 from dds.ledger_client.client import LedgerClient
@@ -112,9 +111,7 @@ def secret_of(root: SigningKey, name: str, salt: bytes, config: ClientConfig) ->
     key = derive_working_key(root, name, salt)
     default = ClientConfig(config.network)
     config = replace(config, host=default.host, lan_host=default.lan_host)
-    return BuildSecret(
-        "", key.seed, config, KeyInfo(root.public, name, salt, key.public, spare_addresses(root, key, config.network))
-    )
+    return BuildSecret("", key.seed, config, KeyInfo(root.public, name, salt, key.public))
 
 
 @asynccontextmanager

@@ -3,54 +3,52 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from dds.client.keys.addresses import builder_of, delegate
 from dds.client.keys.build_keys import register
 from dds.client.keys.ring import read_ring
 from dds.client.keys.succession import Succession
 from dds.client.objects.restore_points import RestorePoints
-from dds.client.replicated.heads.keys import derive_key
 from dds.client.session import ClientSession
-from dds.client.sites.delegation import (
-    SPARES,
-    claimant,
-    find_delegation,
-    record_delegation,
-    recorded_delegation,
-    remember_delegation,
-    site_of,
-    spare_label,
-)
-from dds.client.sites.site_head import is_site_name, label_of, mark_head, read_head, site_key
+from dds.client.sites.claims import claimed_labels
+from dds.client.sites.delegation import find_delegation, record_delegation, recorded_delegation, remember_delegation, site_of
+from dds.client.sites.labels import address_signer, is_agreed_by, noted_labels, spare_labels
+from dds.client.sites.site_head import address_key, is_site_name, label_of, mark_head, read_head, site_key
 from dds.primitives.cid import CID
 from dds.primitives.keys import SigningKey
 from dds.protocol.references import Role
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
 from dds.wire.catalog import Entry
+from dds.wire.heads import anchor_of
 from dds.wire.site_history import Delegation
 
 
 def site_labels(
-    root: SigningKey, network: str, accounts: Sequence[bytes], entries: Iterable[tuple[CID, Entry]]
+    root: SigningKey,
+    network: str,
+    accounts: Sequence[bytes],
+    entries: Iterable[tuple[CID, Entry]],
+    secret: Callable[[bytes], bytes | None],
 ) -> dict[str, str]:
     """The label of each site that a catalog's entries name. The first entry for a site or a label counts.
 
     `accounts`: the catalog's key and all that it has succeeded. Without the root among them, the root's own sites belong to
-    another key, and so do the spare addresses of other accounts.
+    another key, and so do the addresses that other accounts have started. `secret`: looks one up in that catalog.
     """
 
     def anchor(label: str) -> CID:
-        return derive_key(root, network, label).anchor.content
+        return anchor_of(address_signer(root, network, label).public).content
 
     named = [(name, content) for content, entry in entries if is_site_name(name := site_of(entry))]
-    possible = [spare_label(each, number) for each in accounts if named and each != root.public for number in range(SPARES)]
-    spares = {anchor(label): label for label in possible}
+    workers = [each for each in accounts if named and each != root.public]
+    possible = [label for name in dict(named) for label in noted_labels(secret, name, workers)] + spare_labels(workers)
+    unused = {anchor(label): label for label in possible}
     labels = dict[str, str]()
     for name, content in named:
-        if name not in labels and content in spares:
-            labels[name] = spares.pop(content)
+        if name not in labels and content in unused:
+            labels[name] = unused.pop(content)
         elif root.public in accounts and content == anchor(label_of(name)):
             labels.setdefault(name, label_of(name))
     return labels
@@ -61,8 +59,9 @@ async def recover_addresses(client: ClientSession, root: SigningKey, accounts: S
     `registers`: also repeat what the ledger has forgotten of them.
     """
     entries = await asyncio.to_thread(_site_entries, client.catalog)
-    for name, label in site_labels(root, client.network.name, accounts, entries).items():
-        address = await read_head(client, site_key(client, root, name, label))
+    labels = await asyncio.to_thread(site_labels, root, client.network.name, accounts, entries, client.catalog.secrets.get)
+    for name, label in labels.items():
+        address = await read_head(client, address_key(client, root, name, label))
         builder = builder_of(root, name, address.history)
         head = site_key(client, client.network.key, name, label)
         if builder is not None:
@@ -95,18 +94,21 @@ async def inherited_labels(succession: Succession) -> dict[str, str]:
     trusted = [(cid, each) for cid, each in succession.entries.items() if cid not in succession.unverified]
     unverified = [(cid, each) for cid, each in succession.entries.items() if cid in succession.unverified]
     labels = await registered_labels(root, old) if succession.is_revocation else {}
+    used = set(labels.values())
 
-    def add(name: str, label: str) -> None:
-        if label not in labels.values():
-            labels.setdefault(name if is_site_name(name) and name not in labels else label, label)
+    def add(name: str, label: str, *, is_later: bool) -> None:
+        if label not in used:
+            used.add(label)
+            labels.setdefault(name := name if is_site_name(name) and name not in labels else label, label)
+            if is_later and is_agreed_by(label, accounts):
+                succession.unverified_sites.add(name)
 
-    for name, label in site_labels(root, old.network.name, accounts, [*trusted, *removed]).items():
-        add(name, label)
-    for label in (spare_label(account, number) for number in range(SPARES * succession.is_revocation)):
-        if (claimed := await claimant(old, label)) is not None:
-            add(claimed, label)
-    for name, label in site_labels(root, old.network.name, accounts, unverified).items():
-        add(name, label)
+    for name, label in site_labels(root, old.network.name, accounts, [*trusted, *removed], succession.secrets.get).items():
+        add(name, label, is_later=False)
+    for claimed_ms, name, label in await claimed_labels(old.network) if succession.is_revocation else ():
+        add(name, label, is_later=succession.since_ms is not None and claimed_ms > succession.since_ms)
+    for name, label in site_labels(root, old.network.name, accounts, unverified, succession.later.site_labels.get).items():
+        add(name, label, is_later=True)
     return labels
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
 
@@ -21,12 +22,13 @@ from dds.client.replicated.heads.keys import HeadKey
 from dds.client.replicated.heads.names import TTL_S
 from dds.client.session import ClientSession
 from dds.client.sites.delegation import find_delegation, site_of
-from dds.client.sites.site_head import SiteHead, commit_head, label_of, mark_head, read_head, site_key
+from dds.client.sites.labels import is_agreed_by
+from dds.client.sites.site_head import SiteHead, address_key, commit_head, label_of, mark_head, read_head, site_key
 from dds.client.stores.packs import anchor_ends_ms
 from dds.erasure.geometry import Geometry
 from dds.ledger.records import SEGMENTS
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError, InsufficientBalance, NotFoundError
+from dds.primitives.errors import DDSError, FormatError, InsufficientBalance, NotFoundError
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.protocol.catalog import with_references
@@ -34,8 +36,8 @@ from dds.protocol.references import ADDRESS_PREFIX, address_of
 from dds.protocol.replacement import paying
 from dds.protocol.terms import paid_until_ms
 from dds.storage.client_state.sync_state import SyncState
-from dds.wire.catalog import Tombstone
-from dds.wire.heads import ANCHOR_BYTES
+from dds.wire.catalog import Entry, Tombstone
+from dds.wire.heads import ANCHOR_BYTES, SEQUENCE_MAX
 from dds.wire.site_history import History
 
 
@@ -44,7 +46,7 @@ async def quote_sites(succession: Succession, *, is_finished: bool = False) -> N
     for name, label in (await inherited_labels(succession)).items():
         if is_finished and await find_delegation(succession.new, name) is not None:
             continue
-        anchor = site_key(succession.new, succession.root, name, label).anchor
+        anchor = address_key(succession.new, succession.root, name, label).anchor
         ends_ms = [await anchor_ends_ms(each.network, anchor.segment) for each in (succession.old, succession.new)]
         stored = await succession.new.ledger().find(SEGMENTS, anchor.segment)
         others_ms = await _paid_by_anybody_ms(succession.new, anchor.segment) if stored else 0  # such as a build key
@@ -61,10 +63,19 @@ async def _paid_by_anybody_ms(client: ClientSession, anchor: SegmentID) -> int:
 async def prepare_sites(succession: Succession, *, is_finished: bool = False) -> list[Handover]:
     """List the addresses and versions, which is free. `is_finished`: a further home of the root adds those only it knew."""
     new = succession.new
-    labels = await inherited_labels(succession)
-    trusted = {cid: each for cid, each in succession.entries.items() if cid not in succession.unverified}
-    foreign = {cid: each for cid, each in trusted.items() if site_of(each) not in ("", *labels)}
-    await succession.keep({cid: each for cid, each in foreign.items() if not site_of(each).startswith(ADDRESS_PREFIX)})
+    labels = {
+        name: label
+        for name, label in (await inherited_labels(succession)).items()
+        if not await _is_lost(succession, name, label)
+    }
+    if doubtful := sorted(succession.unverified_sites & labels.keys()):
+        advice = "whoever has started one may still control its address, so use only those that are yours"
+        succession.notes.append(f"these sites were started after the given time; {advice}: {', '.join(doubtful)}")
+    entries = defaultdict[str, dict[CID, Entry]](dict)  # by site
+    for cid, each in succession.entries.items():
+        entries[site_of(each)][cid] = each
+    foreign = [each for name, each in entries.items() if name and name not in labels and not name.startswith(ADDRESS_PREFIX)]
+    await succession.keep({cid: each for some in foreign for cid, each in some.items() if cid not in succession.unverified})
     registered = await registered_labels(succession.root, new)
     handovers = []
     for name, label in labels.items():
@@ -75,10 +86,28 @@ async def prepare_sites(succession: Succession, *, is_finished: bool = False) ->
             if name not in registered:
                 await label_register(succession.root, new, len(registered)).mark(f"{name} {label}".encode())
                 registered[name] = label
-            handover = Handover(succession, name, label, SiteHead(site_key(new, succession.root, name, label), None, History()))
+            address = SiteHead(address_key(new, succession.root, name, label), None, History())
+            handover = Handover(succession, name, label, address, set(entries[name]))
             if await handover.attempt(handover.prepare):
                 handovers.append(handover)
     return handovers
+
+
+async def _is_lost(succession: Succession, name: str, label: str) -> bool:
+    """A thief who starts a site can keep its signer, and sign what the root cannot follow. That must not stop a succession."""
+    new = succession.new
+    if not is_agreed_by(label, [each.public for each in (*succession.former_keys, succession.old.network.key)]):
+        return False
+    try:
+        record = (await read_head(new, address_key(new, succession.root, name, label))).record
+        if record is None or record.sequence < SEQUENCE_MAX // 2:
+            return False
+    except FormatError:
+        pass
+    except DDSError:  # the handover reports it
+        return False
+    succession.notes.append(f"the site {name} is left out: somebody else has started it, and controls its address")
+    return True
 
 
 async def hand_over(handovers: Sequence[Handover]) -> None:
@@ -92,6 +121,7 @@ class Handover:
     name: str
     label: str
     address: SiteHead
+    anchors: set[CID]  # those that the old catalog lists for the site
     _removal: Tombstone | None = None
     _builder: SigningKey | None = None
     _history: History = field(default_factory=History)  # for the heir's head
@@ -177,10 +207,8 @@ class Handover:
         if await ledger_group(new.ledger(), self.address.key.anchor.segment) is not None:
             await repoint(new, self.address, delegation)
         # Only now does nothing lead through the former heads.
-        former = {cid for cid, each in succession.entries.items() if site_of(each) == self.name}
-        succession.obsolete |= (
-            former - succession.unverified - {each.anchor.content for each in (self.address.key, built) if each}
-        )
+        kept = {each.anchor.content for each in (self.address.key, built) if each}
+        succession.obsolete |= self.anchors - succession.unverified - kept
         if succession.is_revocation:
             succession.obsolete_rooms.add(self._head(succession.old.network.key).anchor.segment)
 

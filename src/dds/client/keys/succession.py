@@ -62,6 +62,7 @@ class Succession:
     gifts: int = 0  # base units that the heir has put into endowments
     entries: dict[CID, Entry] = field(default_factory=dict)  # the old catalog, including the `unverified`
     unverified: set[CID] = field(default_factory=set)  # entries that a thief may have written
+    unverified_sites: set[str] = field(default_factory=set)  # whose address a thief may have made
     secrets: dict[bytes, bytes] = field(default_factory=dict)  # of the old catalog, and never a thief's
     inherited: dict[CID, Entry] = field(default_factory=dict)  # results of `inherit`
     failed: dict[CID, DDSError] = field(default_factory=dict)  # NotFoundError: it is certainly gone

@@ -1,6 +1,6 @@
-"""Tells a working key which address each of its sites has, and gives a new site a spare one.
+"""Tells a working key which address each of its sites has, and gives a new site its own.
 
-Only the root signs an address's record. The key keeps a copy, to hand to new holders. Source: docs/spec/keys.md, "Sites".
+Only the root can replace an address's record. The key keeps a copy for new holders. Source: docs/spec/keys.md, "Sites".
 """
 
 from __future__ import annotations
@@ -8,46 +8,22 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
 from dds.client.discovery.former_keys import former_keys
 from dds.client.objects.restore_points import RestorePoints
-from dds.client.replicated.heads.keys import derive_key
-from dds.client.replicated.heads.names import TTL_S
 from dds.client.session import ClientSession
-from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError, FormatError, InputError, RemoteError, UnavailableError
+from dds.client.sites.claims import first_claim
+from dds.client.sites.labels import note_label, noted_labels, spare_labels
+from dds.primitives.errors import DDSError, FormatError, HeadConflict, InputError, RemoteError, UnavailableError
 from dds.primitives.ipns_names import ed25519_public
-from dds.primitives.keys import PUBLIC_KEY_BYTES, SigningKey
 from dds.protocol.catalog import references_of
 from dds.protocol.references import Role
-from dds.storage.client_state.catalog import Catalog
 from dds.storage.disk.fileops import write_atomic
 from dds.storage.homes.home import Home, private_directory
-from dds.storage.homes.working_key import working_key_of
 from dds.wire.catalog import Entry
 from dds.wire.codec import decode, encode
-from dds.wire.heads import anchor_of, verify_record
-from dds.wire.ipns import sign_record
-from dds.wire.site_history import Delegation, History, decode_history
-
-SPARES: Final = 16  # each adds about 200 characters to a key's text
-SPARE_ENDS_MS: Final = 7_258_118_400_000  # the year 2200
-
-
-def spare_label(account: bytes, number: int) -> str:
-    return f"{account.hex()[:32]}-{number}.spare"
-
-
-def spare_addresses(root: SigningKey, key: SigningKey, network: str) -> tuple[bytes, ...]:
-    """Each is a public key and its record, whose sequence is below that of any update."""
-
-    def spare(label: str) -> bytes:
-        signer = derive_key(root, network, label).signer
-        path = f"/ipns/{derive_key(key, network, label).name}"
-        return signer.public + sign_record(signer, path, 1, ends_ms=SPARE_ENDS_MS, ttl_s=TTL_S, note=encode(History()))
-
-    return tuple(spare(spare_label(key.public, number)) for number in range(SPARES))
+from dds.wire.heads import verify_record
+from dds.wire.site_history import Delegation, decode_history
 
 
 async def find_delegation(client: ClientSession, name: str, *, ask: bool = True) -> Delegation | None:
@@ -75,16 +51,19 @@ async def derive_delegation(client: ClientSession, name: str, own_label: str) ->
     Raises:
         InputError: only the root can derive it. UnavailableError, RemoteError
     """
-    listed, removed = await asyncio.to_thread(site_anchors, client.catalog, name)
-    if not listed | removed:
-        return None
+    catalog = client.catalog
     accounts = [client.network.key.public]
     with suppress(RemoteError, UnavailableError):
         accounts += await former_keys(client.network)
-    for label in own_label, *(spare_label(account, number) for account in accounts for number in range(SPARES)):
+    noted = await asyncio.to_thread(noted_labels, catalog.secrets.get, name, accounts)
+    listed = {each.cid for each in await asyncio.to_thread(catalog.referred, Role.ADDRESS, name)}
+
+    def is_known(label: str) -> bool:
+        anchor = client.heads.key(label).anchor.content
+        return anchor in listed or any(site_of(each.entry) == name for each in catalog.deleted.of(anchor))
+
+    for label in await asyncio.to_thread(lambda: [*filter(is_known, [*noted, own_label, *spare_labels(accounts)])]):
         own = client.heads.key(label)
-        if own.anchor.content not in listed | removed:
-            continue
         record = await client.heads.resolve(own.name)
         parent = "" if record is None else decode_history(record.note).parent
         public = ed25519_public(parent)
@@ -95,16 +74,12 @@ async def derive_delegation(client: ClientSession, name: str, own_label: str) ->
             return found
     if not listed:
         return None
+    if (started := await find_delegation(client, name)) is not None:  # by another process, just now
+        return started
     raise InputError(
         f"the ledger has forgotten the address of {name}, and only the root can derive it",
         hint="run: dds key protect --backup FILE",
     )
-
-
-def site_anchors(catalog: Catalog, name: str) -> tuple[set[CID], set[CID]]:
-    """The anchors that the catalog lists under a site's name, and those that were removed."""
-    removed = {CID(each.content) for each in catalog.deleted.since() if site_of(each.entry) == name}
-    return {each.cid for each in catalog.referred(Role.ADDRESS, name)}, removed
 
 
 def site_of(entry: Entry) -> str:
@@ -118,6 +93,7 @@ async def recorded_delegation(client: ClientSession, name: str) -> Delegation | 
 
 
 async def record_delegation(client: ClientSession, name: str, delegation: Delegation) -> None:
+    await asyncio.to_thread(note_label, client.catalog.secrets, name, delegation.label)
     await RestorePoints(client.network, f"address/{name}").mark(encode(delegation))
     await remember_delegation(client, name, delegation)
 
@@ -142,46 +118,10 @@ def _remember(path: Path, delegation: Delegation) -> None:
         write_atomic(path, encode(delegation))
 
 
-async def claimant(client: ClientSession, label: str) -> str | None:
-    """The site that has claimed a spare address. The ledger orders the claims of several homes, and the first counts."""
-    claims = await RestorePoints(client.network, label).read()
-    return claims[0].note.decode(errors="replace") if claims else None
-
-
-async def next_spare(client: ClientSession, name: str) -> Delegation | None:
-    """The address that a new site would get, if one is left."""
-    info = working_key_of(client.home)
-    for number, spare in enumerate(() if info is None else info.spares):
-        label = spare_label(client.network.key.public, number)
-        taken = await claimant(client, label)
-        if taken == name or (taken is None and not await _is_used(client, label, spare[:PUBLIC_KEY_BYTES])):
-            return Delegation(label, spare[:PUBLIC_KEY_BYTES], spare[PUBLIC_KEY_BYTES:])
-    return None
-
-
-async def _is_used(client: ClientSession, label: str, address: bytes) -> bool:
-    """A restored ledger may have forgotten a claim, but the catalog and the head's holders have not forgotten its site."""
-    anchor = anchor_of(address).content
-    if await asyncio.to_thread(lambda: client.catalog.content(anchor) or client.catalog.deleted.of(anchor)):
-        return True
-    return await client.heads.resolve(client.heads.key(label).name) is not None
-
-
-def require_address(client: ClientSession, delegation: Delegation | None) -> None:
-    """Raise InputError if a working key would have to sign a site's address itself: a thief would keep that address."""
-    if delegation is None and (info := working_key_of(client.home)) is not None:
-        raise InputError(
-            f"the working key {info.name} has used all its {len(info.spares)} addresses for new sites",
-            hint=f"replace it with one that keeps everything, and has {SPARES} more: dds key revoke {info.name} --unused",
-        )
-
-
 async def claim(client: ClientSession, name: str, delegation: Delegation) -> None:
-    """Give a new site its address for good. Raises UnavailableError if another site was faster."""
-    if await find_delegation(client, name, ask=False) is not None:
-        return
-    if await claimant(client, delegation.label) is None:
-        await RestorePoints(client.network, delegation.label).mark(name.encode())
-    if await claimant(client, delegation.label) != name:
-        raise UnavailableError(f"another new site has just taken the address meant for {name}", hint="publish it again")
-    await record_delegation(client, name, delegation)
+    """Give a new site its address for good. Raises HeadConflict if another publication has given it one first."""
+    if (found := await find_delegation(client, name, ask=False)) is None:
+        await record_delegation(client, name, found := await first_claim(client.network, name, delegation))
+    await asyncio.to_thread(note_label, client.catalog.secrets, name, found.label)  # the home that recorded it may be lost
+    if found.address != delegation.address:
+        raise HeadConflict(f"another publication has just started {name}", hint="publish it again")

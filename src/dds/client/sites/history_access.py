@@ -5,12 +5,14 @@ Source: docs/spec/heads.md, "The history".
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 
+from dds.client.discovery.former_keys import formers_among
 from dds.client.replicated.heads.keys import derive_key
 from dds.client.session import ClientSession
-from dds.client.sites.delegation import SPARES, recorded_delegation, remembered_delegation, spare_label
+from dds.client.sites.delegation import recorded_delegation, remembered_delegation
+from dds.client.sites.labels import noted_labels, spare_labels
 from dds.client.sites.reading import Site, unseal_site
 from dds.client.sites.site_head import SiteHead, is_site_name, label_of, read_head, write_head
 from dds.primitives.errors import DDSError, FormatError, InputError, RemoteError, UnavailableError
@@ -70,19 +72,24 @@ async def seal_or_note(client: ClientSession, name: str, head: SiteHead) -> list
     return []
 
 
-def possible_labels(name: str, accounts: Sequence[bytes]) -> list[str]:
+def possible_labels(name: str, accounts: Sequence[bytes], secrets: Mapping[bytes, bytes]) -> list[str]:
     """The labels that a site's heads can have, if the root or one of these working keys has started it."""
-    return [label_of(name), *(spare_label(each, number) for each in dict.fromkeys(accounts) for number in range(SPARES))]
+    return [label_of(name), *noted_labels(secrets.get, name, accounts), *spare_labels(accounts)]
 
 
 async def unseal_own_site(
-    client: ClientSession, name: str, site: Site, others: Sequence[SigningKey], formers: Sequence[bytes], home: Home | None
+    client: ClientSession,
+    name: str,
+    site: Site,
+    others: Sequence[SigningKey],
+    secrets: Mapping[bytes, bytes],
+    home: Home | None,
 ) -> Site:
     """As `unseal_site`, for a session that may have neither a ledger nor the owner's home.
 
     Args:
         others: further keys of the identity, such as its root.
-        formers: the accounts from which the session's key has inherited.
+        secrets: those of the session's catalog.
         home: one that may have a copy of what a working key knows of the site.
 
     Raises:
@@ -92,7 +99,7 @@ async def unseal_own_site(
     network = client.network.name
 
     def derived(keys: Sequence[SigningKey]) -> Iterator[SigningKey]:
-        labels = possible_labels(name, [*(each.public for each in keys), *formers])
+        labels = possible_labels(name, [*(each.public for each in keys), *formers_among(secrets)], secrets)
         for key in keys:
             yield derive_key(derive_working_key(key, name, site.build_salt), network, label_of(name)).signer
             yield from (derive_key(key, network, label).signer for label in labels)

@@ -16,7 +16,8 @@ from dds.client.replicated.expired import writing_off
 from dds.client.replicated.heads.keys import HeadKey, PublicHead, derive_key
 from dds.client.replicated.heads.names import TTL_S
 from dds.client.session import ClientSession
-from dds.client.sites.delegation import derive_delegation, find_delegation, next_spare
+from dds.client.sites.delegation import derive_delegation, find_delegation
+from dds.client.sites.labels import address_signer, new_address
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import HeadConflict, InputError, NotFoundError
 from dds.primitives.ipns_names import ed25519_public
@@ -76,6 +77,10 @@ def build_head_key(client: ClientSession, name: str, salt: bytes) -> HeadKey:
 def site_key(client: ClientSession, identity: SigningKey, name: str, label: str) -> HeadKey:
     """An identity's head for the address with `label`. Its anchor is listed under the site's name."""
     return HeadKey(label_of(name), derive_key(identity, client.network.name, label).signer)
+
+
+def address_key(client: ClientSession, root: SigningKey, name: str, label: str) -> HeadKey:
+    return HeadKey(label_of(name), address_signer(root, client.network.name, label))
 
 
 def _delegated_key(client: ClientSession, name: str, delegation: Delegation) -> HeadKey:
@@ -138,12 +143,12 @@ async def find_site(
         InputError, UnavailableError, FormatError
     """
     label = label_of(name)
-    if working_key_of(client.home) is not None:
-        delegation = await delegation_of(client, name, ask=read is not recall_head) or await next_spare(client, name)
-        if delegation is not None:
-            head = await read(client, _delegated_key(client, name, delegation))
-            history = replace(head.history, parent=PublicHead(label, delegation.address).name)
-            return SiteHead(head.key, head.record, history, delegation)
+    if (info := working_key_of(client.home)) is not None:
+        known = await delegation_of(client, name, ask=read is not recall_head)
+        delegation = known or new_address(client.network.key, info.root, client.network.name)  # which counts after `claim`
+        head = await read(client, _delegated_key(client, name, delegation))
+        history = replace(head.history, parent=PublicHead(label, delegation.address).name)
+        return SiteHead(head.key, head.record, history, delegation)
     own = await read(client, client.heads.key(label))
     if not own.history.build_salt or own.history.is_revoked:
         return own

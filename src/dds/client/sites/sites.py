@@ -29,7 +29,7 @@ from dds.client.replicated.heads.names import TTL_S_MAX
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.session import ClientSession
 from dds.client.sites.address_quote import address_until_ms, with_address
-from dds.client.sites.delegation import claim, require_address
+from dds.client.sites.delegation import claim
 from dds.client.sites.endowed_term import (
     copies_kept,
     endowed_among,
@@ -217,7 +217,6 @@ async def publish(
         raise InputError(f"this build key publishes only the site {only}, not {name}", hint=f"pass --name {only}")
     await client.refresh_catalog()
     head = require_unrevoked(await find_site(client, name), name)
-    require_address(client, head.delegation)
     await _use_build_catalog(client, head)
     replaced = CID(head.history.versions[0].content) if head.history.versions else None
     may_be_empty = allow_empty or replaced is None or not head.history.versions[0].size_bytes

@@ -20,7 +20,6 @@ class KeyInfo(msgspec.Struct, frozen=True):
     name: str
     salt: bytes
     account: bytes
-    spares: tuple[bytes, ...] = ()  # addresses for new sites (client/sites/delegation.py)
 
 
 def derive_working_key(root: SigningKey, name: str, salt: bytes) -> SigningKey:

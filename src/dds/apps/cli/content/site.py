@@ -50,14 +50,11 @@ def list_sites(session: Session) -> None:
         names = await site_names(client)
         needed = [part for part in await site_parts(client) if part.role in ("address", "live")]
         dates = await client.dates([part.content for part in needed]) if needed else {}
-        return [
-            (
-                name,
-                f"/ipns/{(await site_address(client, name)).name}",
-                first_to_end(dates[part.content] for part in needed if part.site == name and part.content in dates),
-            )
-            for name in names
-        ]
+        rows: dict[str, list[ContentRow]] = {}
+        for part in needed:
+            if part.content in dates:
+                rows.setdefault(part.site, []).append(dates[part.content])
+        return [(name, f"/ipns/{(await site_address(client, name)).name}", first_to_end(rows.get(name, []))) for name in names]
 
     sites = with_client(session, work)
     if sites or session.json:
