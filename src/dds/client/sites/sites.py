@@ -29,7 +29,7 @@ from dds.client.replicated.heads.names import TTL_S_MAX
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.session import ClientSession
 from dds.client.sites.address_quote import address_until_ms, with_address
-from dds.client.sites.delegation import claim, require_address
+from dds.client.sites.delegation import claim
 from dds.client.sites.dropping import Dropped, remove_dropped
 from dds.client.sites.endowed_term import (
     copies_kept,
@@ -245,7 +245,6 @@ async def begin_publication(client: ClientSession, name: str, *, refresh: bool =
     if refresh:
         await client.refresh_catalog()
     head = require_unrevoked(await find_site(client, name), name)
-    require_address(client, head.delegation)
     await _use_build_catalog(client, head)
     return head
 
