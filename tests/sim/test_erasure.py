@@ -2,12 +2,15 @@
 
 import asyncio
 from random import Random
+from unittest.mock import patch
 
 import pytest
 
 from dds.api.client import Client
+from dds.api.connection import OVERDUE_EVERY_S
 from dds.client.payment.put_payment import PutPayment
-from dds.primitives.cid import cid_of, cid_text
+from dds.node.keep.service import NodeService
+from dds.primitives.cid import cid_of, cid_text, parse_cid
 from dds.primitives.errors import UnavailableError
 from dds.primitives.hashing import sha256
 from harness.sim.tester.erasure import Erasures
@@ -119,6 +122,64 @@ async def purged_unasked(world, by):
 @pytest.mark.parametrize("by", ["daemon", "command", "python"])
 def test_any_program_of_the_home_purges_a_removed_post_after_a_week(tmp_path, by):
     play(purged_unasked, tmp_path, by)
+
+
+async def erased_in_batches(world, by):
+    async def segments(client):
+        return {each.segment for each in (await client._core.stat(parse_cid(packed[-1]))).segments}
+
+    async def in_log(client):
+        found = await client._core.logs.read_what_is_left(client._core.posts.log.key)
+        return {cid_text(each.post.content) for each in found.records if each.post}
+
+    async def program():
+        async with Client(it.home.home.root) as client:
+            pack = await segments(client)
+            for content in *packed[:2], *logged[:2]:
+                erased = await client.remove(content, erase=True)
+                assert erased.gone_by and erased.purge_by and not erased.cost
+            assert await segments(client) == pack and set(logged) <= await in_log(client)
+            return pack
+
+    async def check(wait_s):
+        async with Client(it.home.home.root) as client:
+            await asyncio.sleep(wait_s)
+            assert await segments(client) != pack and not await in_log(client)
+
+    it = await village(world, 4, with_content=False)
+    packed = [await put(it, seed, "--append-log") for seed in range(4)]
+    await it.dds(it.home, "compact", "--yes")
+    logged = [await put(it, seed, "--append-log") for seed in range(4, 7)]
+    pack = await world.embed(it.home, "program").call(program())
+    readable = [False, False, True, True, False, False, True]
+    assert [await is_readable(world, it, each) for each in (*packed, *logged)] == readable
+    assert by != "daemon" or await Erasures(it.users, it.faults, None).start_daemon(it.home)
+    await world.leap(2 * HOUR_S)
+    if by == "command":
+        assert (await world.dds(it.home, "list")).stderr.count("without removed data cost") == 1
+    await asyncio.sleep(40)
+    await world.embed(it.home, "program").call(check(OVERDUE_EVERY_S + 10 if by == "python" else 0))
+    assert [await is_readable(world, it, each) for each in (*packed, *logged)] == readable
+
+
+@pytest.mark.parametrize("by", ["daemon", "command", "python"])
+def test_an_erasure_returns_once_it_is_offline_and_one_purge_follows_for_all(tmp_path, by):
+    play(erased_in_batches, tmp_path, by)
+
+
+async def holders_ignore_the_withdrawal(world):
+    it = await village(world, 4, with_content=False)
+    posts = [await put(it, seed, "--append-log") for seed in range(2)]
+    with patch.object(NodeService, "is_withdrawn", return_value=False):  # as earlier releases serve the log
+        await it.dds(it.home, "rm", posts[0], "--yes")
+        assert [await is_readable(world, it, each) for each in posts] == [False, True]
+    world.power_off(world.ledger)
+    failed = await world.dds(it.home, "rm", posts[1], "--yes")
+    assert not failed.ok and "nothing was removed" in failed.error, failed
+
+
+def test_a_post_goes_offline_at_older_holders_and_stays_without_the_ledger(tmp_path):
+    play(holders_ignore_the_withdrawal, tmp_path)
 
 
 async def parts_and_strangers(world):

@@ -52,6 +52,7 @@ class _Erased:
     content: CID
     data: bytes
     gone_by_ms: int
+    purging: Host | None = None  # the date holds if a program runs in this home
 
 
 class Erasures(Objects):
@@ -123,7 +124,7 @@ class Erasures(Objects):
             await self._remove_plainly(home, content)
         answer = await self._users.dds(home, "rm", cid_text(content), "--erase", "--yes")
         if answer.ok and (date_ms := answer.results[0]["gone_by_ms"]):
-            self._note(_Erased(user, content, data, date_ms))
+            self._note(_Erased(user, content, data, date_ms, home if answer.results[0]["purge_by_ms"] else None))
             if UNSYNCHRONIZED in answer.stderr:
                 del user.promises.erasures[cid_text(content)]
 
@@ -218,6 +219,9 @@ class Erasures(Objects):
             await world.leap(hours * HOUR_S)
             await asyncio.sleep(WORK_S / 4)
             servers = {each.content: await self._servers(each.content) for each in erased}
+        for home in dict.fromkeys(each.purging for each in erased if each.purging in each.user.homes):
+            assert home is not None
+            await world.dds(home, "list")
         for content, who in servers.items():
             world.history.counts["erasures checked"] += 1
             if who:

@@ -101,7 +101,7 @@ async def _renew(client: Client, content: str, term: str) -> object:
 
 async def _remove(client: Client, content: str, *, erase: bool = False) -> object:
     erased = await client.remove(content, erase=erase)
-    return {"gone_by_ms": _ms(erased.gone_by)} if isinstance(erased, Erased) else None
+    return {"gone_by_ms": _ms(erased.gone_by), "purge_by_ms": _ms(erased.purge_by)} if isinstance(erased, Erased) else None
 
 
 async def _compact(client: Client, *, purge: bool = False) -> None:

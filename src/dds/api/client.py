@@ -128,7 +128,7 @@ class Client(Storing):
             )
         if plan.erasure is not None:
             cost = 0 if plan.compaction is None else plan.compaction.cost
-            return Erased(moment(plan.erasure.gone_by_ms), plan.erasure.staying, cost)
+            return Erased(moment(plan.erasure.gone_by_ms), plan.erasure.staying, cost, moment(plan.erasure.purge_by_ms))
         readable = {cid_text(cid): why for cid, why in (plan.readable.readable if plan.readable else {}).items()}
         for content, why in readable.items():
             logging.getLogger(TOLD).warning("%s: %s", content, why)

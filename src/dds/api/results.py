@@ -274,6 +274,7 @@ class Erased:
     gone_by: datetime | None  # when the bytes have left the nodes' disks, except for what `staying` names
     staying: list[str]  # what stays on the network, and why
     cost: int = 0  # the rent and fees of the segments into which other objects were repacked
+    purge_by: datetime | None = None  # `gone_by` holds if a client, a command or the daemon of this home runs by then
 
 
 def moment(time_ms: int | None) -> datetime | None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -17,7 +17,15 @@ from dds.client.maintenance.compaction.compaction import AFTER_REMOVAL_BYTES_MAX
 from dds.client.maintenance.compaction.other_homes import for_each
 from dds.client.objects.erased_segments import limit_erased
 from dds.client.objects.settling import shares_catalog
-from dds.client.objects.unfinished_removals import PURGE_RETRY, WITHDRAWAL_RETRY, is_purge_due, is_withdrawal_due, postpone
+from dds.client.objects.unfinished_removals import (
+    LOG_PURGE,
+    PURGE_RETRY,
+    WITHDRAWAL_RETRY,
+    is_log_due,
+    is_purge_due,
+    is_withdrawal_due,
+    postpone,
+)
 from dds.client.objects.withdrawing import NeededElsewhereError, Withdrawal
 from dds.client.payment.headroom import Purpose, storing_for
 from dds.client.reader import silent
@@ -32,7 +40,7 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.money import format_tokens
 from dds.primitives.units import human_bytes
 from dds.protocol.compaction import CompactionResult
-from dds.protocol.erasure import BATCH_MS, PURGE_AFTER_MS, REPACKS_MS_MAX
+from dds.protocol.erasure import BATCH_MS, ERASE_AFTER_MS, PURGE_AFTER_MS, REPACKS_MS_MAX
 from dds.protocol.restoring import as_erased
 from dds.storage.client_state.compaction_journal import try_lock
 from dds.storage.client_state.term_records import unpack_needs
@@ -141,12 +149,14 @@ async def purge_unasked(client: ClientSession, confirm: Callable[[CompactionResu
     return purged
 
 
-async def withdraw_queued(client: ClientSession, *, wait_ms: int = BATCH_MS) -> Withdrawn:
-    """Withdraw the removed and the erased objects. One that has been put again is left alone."""
+async def withdraw_queued(client: ClientSession, *, is_awaited: bool = False) -> Withdrawn:
+    """Withdraw the removed and the erased objects. One that has been put again is left alone. `is_awaited`: by a user, so the
+    log is packed later.
+    """
     catalog = client.catalog
     if not (queued := await asyncio.to_thread(catalog.removed.to_withdraw)):
         return Withdrawn()
-    result = await _withdraw_all(client, queued, wait_ms)
+    result = await _withdraw_all(client, queued, is_awaited)
     left = await asyncio.to_thread(catalog.removed.to_withdraw)
     if left and not catalog.refusal:
         await asyncio.to_thread(postpone, catalog, WITHDRAWAL_RETRY, client.network.now_ms())
@@ -155,7 +165,7 @@ async def withdraw_queued(client: ClientSession, *, wait_ms: int = BATCH_MS) -> 
 
 @upkeep
 @storing_for(Purpose.UPKEEP)
-async def _withdraw_all(client: ClientSession, queued: Mapping[CID, int], wait_ms: int) -> Withdrawn:
+async def _withdraw_all(client: ClientSession, queued: Mapping[CID, int], is_awaited: bool) -> Withdrawn:
     catalog, result, logged = client.catalog, Withdrawn(), list[CID]()
     if doubts := await client.refresh_catalog():
         return Withdrawn(problems=dict.fromkeys(queued, doubts[0]))
@@ -170,7 +180,9 @@ async def _withdraw_all(client: ClientSession, queued: Mapping[CID, int], wait_m
                 work.is_disputed = await asyncio.to_thread(catalog.care.due_ms, deferral) == queued[cid]
             try:
                 await work.run()
-                if cid not in erased and (indexed := await work.indexed_and_shared()):
+                if work.logged and is_awaited:
+                    await _withdraw_post(client, work)
+                if indexed := await work.indexed_and_shared():
                     await asyncio.to_thread(catalog.removed.add, cid, indexed, client.network.now_ms())
                     result.indexed[cid] = indexed
             except DDSError as error:
@@ -185,11 +197,11 @@ async def _withdraw_all(client: ClientSession, queued: Mapping[CID, int], wait_m
                 through_ms = min(max(work.withdrawn_ms), queued[cid])  # a thief may have dated a former key's
                 await asyncio.to_thread(catalog.removed.note_withdrawn, cid, through_ms, client.network.now_ms())
             if cid in erased:
-                due_ms = client.network.now_ms() + wait_ms
+                due_ms = client.network.now_ms() + (ERASE_AFTER_MS if is_awaited else BATCH_MS)
                 await asyncio.to_thread(catalog.removed.add, cid, work.segments, due_ms, is_erased=True)
-        result.seen |= {cid} if work.segments or work.is_logged else set()
+        result.seen |= {cid} if work.segments or work.logged or work.withdrawn_ms else set()
         result.missed |= work.missed
-        if work.is_logged:
+        if work.logged:
             logged.append(cid)
             return
         if not is_deferred:
@@ -211,6 +223,38 @@ async def _withdraw_all(client: ClientSession, queued: Mapping[CID, int], wait_m
     return result
 
 
+async def _withdraw_post(client: ClientSession, work: Withdrawal) -> None:
+    """The log is asked after the search, so a post that any home has put again is spared. If this fails, packing does it."""
+    care, due_ms = client.catalog.care, client.network.now_ms() + ERASE_AFTER_MS
+
+    def queue() -> None:
+        """It always changes the time, so that a purge that is running does not clear it."""
+        care.set_due(LOG_PURGE, min(care.due_ms(LOG_PURGE) or due_ms, due_ms) - 1)
+
+    with suppress(DDSError):
+        if await client.posts.is_removed(work.content):
+            await asyncio.to_thread(client.catalog.database.batch, "recording a removal", queue)
+            await work.withdraw_logged(client.posts.log.key.anchor.segment)
+
+
+async def _purge_log(client: ClientSession) -> list[str]:
+    """Returns the problems."""
+    catalog = client.catalog
+
+    def finish() -> None:
+        if catalog.care.due_ms(LOG_PURGE) == due_ms:
+            catalog.care.set_due(LOG_PURGE, 0)
+
+    due_ms = await asyncio.to_thread(catalog.care.due_ms, LOG_PURGE)
+    try:
+        if await asyncio.to_thread(is_log_due, catalog, client.network.now_ms()):
+            await client.posts.purge()
+            await asyncio.to_thread(catalog.database.batch, "recording a purge", finish)
+    except DDSError as error:
+        return [error.message]
+    return []
+
+
 @upkeep
 async def purge_due(
     client: ClientSession,
@@ -226,7 +270,7 @@ async def purge_due(
     due = await asyncio.to_thread(catalog.removed.due, now_ms, only_erased=only_erased)
     if (ledger := network.configured_ledger()) is None:
         return CompactionResult()
-    result = CompactionResult()
+    result, of_log = CompactionResult(), await _purge_log(client)
     compaction = Compaction(network, catalog, ledger, client.home.spool_dir, bytes_max, progress=progress, due=due)
     try:
         await limit_erased(network, catalog, ledger)  # first too, so that a repack that fails delays no other erasure
@@ -239,6 +283,22 @@ async def purge_due(
             await asyncio.to_thread(catalog.removed.settle, due, (), now_ms, now_ms)
     except DDSError as error:
         result = replace(result, problems=[f"{error.message} ({error.hint})" if error.hint else error.message])
+    result = replace(result, problems=[*result.problems, *of_log])
     if result.problems and not catalog.refusal:
         await asyncio.to_thread(postpone, catalog, PURGE_RETRY, network.now_ms())
     return result
+
+
+async def hasten_doubtful(client: ClientSession, erased: Collection[CID], *, every: bool = False) -> bool:
+    """Make the repacks due that may turn out impossible, so that no erasure states a date that they cannot keep. `every`: all
+    of these objects'. Returns whether any are due. Raises RemoteError if the ledger does not answer.
+    """
+    catalog, network = client.catalog, client.network
+    segments = await asyncio.to_thread(lambda: {cid: catalog.terms.needed(catalog.removed.segments(cid)) for cid in erased})
+    if not (shared := set[SegmentID]().union(*segments.values())) or (ledger := network.configured_ledger()) is None:
+        return False
+    if not every:
+        shared = await Compaction(network, catalog, ledger, client.home.spool_dir).doubtful(shared)
+    for cid, own in segments.items() if shared else ():
+        await asyncio.to_thread(catalog.removed.add, cid, own & shared, network.now_ms(), is_erased=True)
+    return bool(shared)

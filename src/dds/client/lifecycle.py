@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
+from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.maintenance.compaction.compaction import AFTER_REMOVAL_BYTES_MAX, DAEMON_BYTES_MAX, Compaction
@@ -37,6 +38,9 @@ from dds.storage.homes.addresses import no_ledger
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import Home
 from dds.storage.node_state.origin_jobs import HeldPut
+from dds.wire.log import POST_BYTES_MAX
+
+NEIGHBOURS_MAX: Final = 16  # objects for each removed one
 
 told = logging.getLogger(TOLD)
 
@@ -189,13 +193,19 @@ class Lifecycle:
             gone = await asyncio.to_thread(lambda: [cid for cid in own if not self._catalog.references(cid)])
             for line in await stop_removed(ledger, self.network.key, gone):
                 told.warning("%s", line)
-        if plan.shared and self._home.client_config().auto_compact:
-            near = {segment for note in chosen for segment in found.needs.get(note.cid, ())}
+        near = {segment for note in chosen for segment in found.needs.get(note.cid, ())}
+        if plan.shared and self._home.client_config().auto_compact and await asyncio.to_thread(self._is_quick, chosen, near):
             versions = await asyncio.to_thread(self._catalog.histories.notes, contents)
             is_retention = any(note.is_forgotten for notes in versions.values() for note in notes)  # nobody waits for it
             bytes_max = DAEMON_BYTES_MAX if is_retention else AFTER_REMOVAL_BYTES_MAX
             plan = replace(plan, compaction=await self._compact_near(near, bytes_max, progress, confirm_repack))
         return plan
+
+    def _is_quick(self, removed: Sequence[ContentNote], near: Collection[SegmentID]) -> bool:
+        """A few small objects free too little to be worth examining the many that share their segments."""
+        if sum(note.size_bytes for note in removed) > POST_BYTES_MAX:
+            return True
+        return sum(map(len, self._catalog.terms.users(near, NEIGHBOURS_MAX + 1)[0].values())) <= NEIGHBOURS_MAX * len(removed)
 
     async def _compact_near(
         self,

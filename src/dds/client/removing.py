@@ -8,19 +8,23 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final
 
-from dds.client.erasing import Withdrawn, purge_due, purge_unasked, recording, withdraw_queued
+from dds.client.erasing import Withdrawn, hasten_doubtful, purge_due, purge_unasked, recording, withdraw_queued
 from dds.client.maintenance.compaction.compaction import UNLIMITED_BYTES
+from dds.client.maintenance.compaction.usage import having_block
+from dds.client.objects.erased_segments import limit_erased
 from dds.client.objects.held_versions import held_warnings
 from dds.client.objects.removal import Erasure, Offline, RemovalPlan
 from dds.client.objects.shares import staying_shares
+from dds.client.objects.unfinished_removals import LOG_PURGE
 from dds.client.reader import silent
 from dds.client.results import Progress
 from dds.client.revoked import revocation_note
 from dds.client.session import ClientSession
-from dds.client.sites.site_parts import SitePart, harm_to_buckets, harm_to_sites, site_parts
+from dds.client.sites.site_parts import SitePart, harm_to_buckets, harm_to_sites, parts_among
 from dds.client.sites.sites import Publication
 from dds.client.takedowns import Earlier, how_to_take_back
 from dds.client.undo.intent import on_purpose
@@ -36,11 +40,11 @@ from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.text import counted, printable, valid_name
 from dds.protocol.compaction import CompactionResult
-from dds.protocol.erasure import REPACKS_MS_MAX, gone_by_ms
+from dds.protocol.erasure import ERASE_AFTER_MS, PURGE_WITHIN_MS, REPACKS_MS_MAX, gone_by_ms
 from dds.protocol.histories import Version
 from dds.protocol.references import SHARED_PREFIX, Reference, Role, puts, united, version_of
 from dds.runtime.dates import date_text
-from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.node_state.erased_copies import drop_copies
 
 HOW_TO_FINISH: Final = "the daemon or a later command goes on with it; or run: {}"
@@ -78,7 +82,9 @@ async def remove(
         raise InputError("nothing was removed", hint=note)
     if erase or names:  # an object that only another home lists must not count as removed
         await client.refresh_catalog(to_list=True)
-    catalog, parts = client.catalog, [each for each in await site_parts(client) if each.content in contents]
+    asked = list[RemovalPlan]()
+    with _saying_so_unless(asked):
+        catalog, parts = client.catalog, await parts_among(client, contents)
     for part in parts:  # an older release recorded only one reference
         if part.role != "address":
             await asyncio.to_thread(catalog.add_reference, part.content, version_of(part.site))
@@ -127,6 +133,7 @@ async def remove(
     readable = Offline() if stored and not erase else None
 
     def explained(plan: RemovalPlan) -> RemovalPlan:
+        asked.append(plan)
         taken = {cid: [one.name for one in each] for cid, each in going.items()}
         return replace(plan, names=taken, warnings=warnings, readable=readable)
 
@@ -134,18 +141,22 @@ async def remove(
         [cid for cid in contents if not erase or references[cid]],
         RemovalPlan([], 0, 0, 0, 0, None, [], []),
     )
-    async with recording(client, [*contents, *unlisted], erase=erase, wait_ms=0, online=online), on_purpose(client, going):
+    async with (
+        recording(client, [*contents, *unlisted], erase=erase, wait_ms=ERASE_AFTER_MS, online=online),
+        on_purpose(client, going),
+    ):
         if listed or not (erase or repeats):
             repack = (lambda plan: False) if erase else confirm_repack  # the purge does it
-            plan = await client.remove(
-                listed,
-                confirm=lambda plan: confirm(explained(plan)),
-                progress=progress,
-                which=which,
-                confirm_repack=repack,
-                is_undoable=True,
-                must_be_undoable=not erase,
-            )
+            with _saying_so_unless(asked):
+                plan = await client.remove(
+                    listed,
+                    confirm=lambda plan: confirm(explained(plan)),
+                    progress=progress,
+                    which=which,
+                    confirm_repack=repack,
+                    is_undoable=True,
+                    must_be_undoable=not erase,
+                )
         elif not confirm(explained(plan)):
             raise InputError(f"nothing was {'erased' if erase else 'removed'}", hint="pass --yes to confirm")
         for version in repeats:
@@ -165,6 +176,18 @@ async def remove(
         repacked = indexed - await asyncio.to_thread(catalog.terms.needed, indexed) if indexed else indexed
         plan = replace(plan, readable=offline if stored or offline.notes else None, shared=max(0, plan.shared - len(repacked)))
     return await _with_undo(client, plan)
+
+
+@contextmanager
+def _saying_so_unless(asked: Sequence[RemovalPlan]) -> Iterator[None]:
+    """Nothing changes before a plan is confirmed, and an error until then says so."""
+    try:
+        yield
+    except DDSError as error:
+        if not asked and "nothing was" not in error.message:
+            error.message += "; nothing was removed"
+            error.args = (error.message,)
+        raise
 
 
 def _harm_to_sites(parts: Sequence[SitePart], whole: Collection[str]) -> list[str]:
@@ -210,7 +233,7 @@ async def _take_offline(
 ) -> tuple[Withdrawn, Offline]:
     """The withdrawals are queued already. Those that are not `stored` were waiting for their upload."""
     notes = await _stop_serving(client, contents)  # first, because the nodes may not answer
-    found = await withdraw_queued(client)
+    found = await withdraw_queued(client, is_awaited=True)
     readable = await _purge_indexed(
         client, {cid: found.indexed[cid] for cid in contents if cid in found.indexed}, confirm_repack
     )
@@ -274,10 +297,20 @@ async def _erase(
     progress: Callable[[Progress], None],
 ) -> RemovalPlan:
     await _stop_serving(client, contents)  # first, because the nodes may not answer
-    found, ledger = await withdraw_queued(client, wait_ms=0), client.network.configured_ledger()
-    with unattended(client.catalog.path, "purging removed data"):  # nobody is asked for this quote
-        purged = await purge_due(client, bytes_max=UNLIMITED_BYTES, confirm=confirm, progress=progress, only_erased=True)
-    unaware = await _stop_serving(client, contents)  # their parts could be read until the repack
+    found, ledger = await withdraw_queued(client, is_awaited=True), client.network.configured_ledger()
+    catalog, purged = client.catalog, CompactionResult()
+    # What was never listed may be a part of another object, and only the purge shows that for sure.
+    is_unknown = not (plan.contents or await asyncio.to_thread(lambda: any(map(catalog.deleted.of, contents))))
+    try:
+        is_due = await hasten_doubtful(client, contents, every=is_unknown) or not found.indexed.keys().isdisjoint(contents)
+        if ledger is not None and not is_due:
+            await limit_erased(client.network, catalog, ledger)
+    except DDSError as error:
+        is_due, purged = False, CompactionResult(problems=[error.message])
+    if is_due:
+        with unattended(catalog.path, "purging removed data"):  # nobody is asked for this quote
+            purged = await purge_due(client, bytes_max=UNLIMITED_BYTES, confirm=confirm, progress=progress, only_erased=True)
+    unaware = await _stop_serving(client, contents)  # their parts could be read until the withdrawal or the repack
     kept = await asyncio.to_thread(_kept, client.catalog, contents)
     whys = found.staying | kept
     known = found.seen | {note.cid for note in plan.contents}
@@ -285,7 +318,7 @@ async def _erase(
     for cid in set(found.done).intersection(contents) - kept.keys():
         if cid not in known:
             whys[cid] = "only another publisher has stored it" if cid in whys else "nodes serve nothing under this ContentID"
-        elif whole := await asyncio.to_thread(_container, client.catalog, cid):
+        elif whole := await _container(client, cid):
             whys[cid] = f"it stays stored as a part of {whole}"
             if len(contents) == 1 and not plan.contents:
                 raise InputError(whys[cid], hint="store a version without it, and then erase each version that has it")
@@ -293,7 +326,7 @@ async def _erase(
     problems = [*earlier.doubts, *_problems(found, contents)]
     problems += [f"a shared segment is not repacked yet: {each}" for each in purged.problems]
     staying += [*earlier.notes, *unaware, *_missed(found)]
-    date_ms = None
+    date_ms = purge_by_ms = None
     if (
         ledger is not None
         and not (problems or purged.unpurged)
@@ -302,7 +335,15 @@ async def _erase(
     ):
         now_ms = client.network.now_ms()
         date_ms = gone_by_ms(now_ms, params.grace_ms, await _binding_notice_ms(client, params))
-    return replace(plan, compaction=purged, erasure=Erasure(withdrawn, date_ms, staying, problems))
+        if await asyncio.to_thread(_awaits_purge, catalog, withdrawn):
+            purge_by_ms = now_ms + PURGE_WITHIN_MS
+    return replace(plan, compaction=purged, erasure=Erasure(withdrawn, date_ms, staying, problems, purge_by_ms))
+
+
+def _awaits_purge(catalog: Catalog, erased: Sequence[CID]) -> bool:
+    return bool(
+        catalog.care.due_ms(LOG_PURGE) or catalog.terms.needed(at for cid in erased for at in catalog.removed.segments(cid))
+    )
 
 
 async def _binding_notice_ms(client: ClientSession, params: Params) -> int:
@@ -322,12 +363,20 @@ async def _stop_serving(client: ClientSession, contents: Sequence[CID]) -> list[
     return []
 
 
-def _container(catalog: Catalog, cid: CID) -> str:
-    """After a purge, name a listed object that has this block. The catalog knows that only by segment."""
-    for segment in () if catalog.removed.segments(cid) else catalog.segments_with(cid):
-        users = (catalog.content(each) for each in catalog.terms.users([segment])[0][segment] if codec_of(each) != RAW)
-        if note := next(filter(None, users), None):
-            return f"{note.name or cid_text(note.cid)}, or of an object that is stored with it"
+async def _container(client: ClientSession, cid: CID) -> str:
+    """Name a listed object that has this block. After a purge its segment shows that, and before one the manifests do."""
+    catalog = client.catalog
+
+    def neighbours(segment: SegmentID) -> list[ContentNote]:
+        return catalog.contents_of(each for each in catalog.terms.users([segment])[0][segment] if codec_of(each) != RAW)
+
+    waiting = await asyncio.to_thread(catalog.removed.segments, cid)
+    for segment in await asyncio.to_thread(catalog.segments_with, cid):
+        notes = await asyncio.to_thread(neighbours, segment)
+        if notes and segment in waiting:
+            notes = await having_block(client.network, catalog, segment, cid, notes)
+        if notes:
+            return f"{notes[0].name or cid_text(notes[0].cid)}, or of an object that is stored with it"
     return ""
 
 

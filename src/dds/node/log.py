@@ -39,6 +39,7 @@ from dds.runtime.tasks import finished
 from dds.runtime.workers import Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.served_manifests import own_manifest
 from dds.storage.node_state.log_store import LogState, LogStore, Offer
 from dds.transport.routes import Request, Response, Route, message_response, rpc_route
 from dds.wire.api import (
@@ -157,12 +158,13 @@ class LogKeeper(AnchorKeeper):
         return [extended(each) if (each.method, each.path) == CONTENT_ROUTE else each for each in routes]
 
     def _served(self, content: CID) -> list[Post]:
-        """Return only posts of logs whose anchors are held and not denied."""
+        """Return only posts of logs whose anchors are held and not denied, and that are not withdrawn."""
         posts = []
         for anchor, post in self._logs.posts(content, MANIFESTS_PER_REPLY_MAX):
-            with suppress(ContentRefused):
+            with suppress(ContentRefused, FormatError):
                 self._service.check_refused(segment=anchor)
-                posts += [post] if self._store.holding([anchor])[0] else []
+                if self._store.holding([anchor])[0] and not self._service.is_withdrawn(own_manifest(post.manifest)):
+                    posts.append(post)
         return posts
 
     def jobs(self) -> Mapping[str, Worker]:

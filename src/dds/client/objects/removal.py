@@ -43,6 +43,7 @@ class Erasure:
     gone_by_ms: int | None  # for the objects that `staying` does not name; None: there are none, or there are problems
     staying: list[str]  # what stays on the network, and why
     problems: list[str]  # what is not finished
+    purge_by_ms: int | None = None  # the date holds if a program of this home runs by then; None: the nodes do the rest
 
 
 @dataclass(frozen=True, slots=True)

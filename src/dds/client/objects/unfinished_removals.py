@@ -17,6 +17,7 @@ from dds.storage.homes.home import Home
 
 WITHDRAWAL_RETRY: Final = "withdrawal-retry"  # names of times in the catalog
 PURGE_RETRY: Final = "purge-retry"
+LOG_PURGE: Final = "log-purge"  # from when the log of posts is packed, because it has removed ones; 0: it has none
 RETRY_MS: Final = {WITHDRAWAL_RETRY: HOUR_MS // 6, PURGE_RETRY: HOUR_MS}  # after an attempt that left work
 
 
@@ -40,7 +41,11 @@ def is_withdrawal_due(catalog: Catalog, now_ms: int) -> bool:
 def is_purge_due(home: Home, catalog: Catalog, now_ms: int) -> bool:
     if catalog.refusal or not (config := home.client_config()).ledger or _is_postponed(catalog, PURGE_RETRY, now_ms):
         return False
-    return bool(catalog.removed.due(now_ms, only_erased=not config.auto_compact))
+    return is_log_due(catalog, now_ms) or bool(catalog.removed.due(now_ms, only_erased=not config.auto_compact))
+
+
+def is_log_due(catalog: Catalog, now_ms: int) -> bool:
+    return 0 < catalog.care.due_ms(LOG_PURGE) <= now_ms
 
 
 def has_due_removals(home: Home, catalog: Catalog, now_ms: int) -> bool:
@@ -56,7 +61,7 @@ def removal_findings(home: Home, catalog: Catalog, now_ms: int) -> list[Finding]
         where = "here, and first in any other home of this key" if catalog_mode(home).is_on else "in each home of this key"
         found.append(Finding("removal-online", text, f"{where}, run: dds catalog sync", is_problem=False))
     late = catalog.removed.due(now_ms - BATCH_MS)
-    if late and catalog.terms.needed(late):
+    if (late and catalog.terms.needed(late)) or is_log_due(catalog, now_ms - BATCH_MS):
         text = "nodes still keep removed data, because it shares segments with other objects"
         found.append(Finding("removal-unpurged", text, "run: dds compact --purge", is_problem=False))
     return found

@@ -14,10 +14,10 @@ from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.manifest_search import ManifestSearch
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Resolver
-from dds.client.objects.planner import Planner, holders_of
+from dds.client.objects.planner import Planner
 from dds.client.objects.settling import shares_catalog
 from dds.client.objects.sponsoring import _parts, locate
-from dds.client.payment.books import find_all, read_books
+from dds.client.payment.books import active_holders, find_all, read_books
 from dds.client.transfer.manifest import spread_manifest
 from dds.ledger.records import SEGMENTS
 from dds.ledger.rules.content_endowments import endowed_contract_id
@@ -50,12 +50,13 @@ class Withdrawal:
     content: CID
     through_ms: int  # a later manifest is of a later put
     segments: set[SegmentID] = field(default_factory=set)  # that hold it, as far as is known
-    is_logged: bool = False  # the log of posts still has it
+    logged: dict[Manifest, set[NodeID]] = field(default_factory=dict)  # its posts that these holders of the log serve
     missed: set[NodeID] = field(default_factory=set)  # holders that did not answer
     stays: str = ""  # why its bytes stay on the network
     withdrawn_ms: list[int] = field(default_factory=list)  # the dates of the manifests that it has withdrawn
     is_readable: bool = False  # for that reason, others can still read it too
     is_disputed: bool = False  # another home has relied on its segments. If that has ended, the home may still revive them
+    _held_by: dict[SegmentID, list[NodeID]] = field(default_factory=dict)
 
     async def run(self) -> None:
         """
@@ -71,7 +72,7 @@ class Withdrawal:
         if len(inherited) < len(others):
             self.stays = "another publisher has stored it too, so it stays readable while they pay"
             self.is_readable = True
-        self.is_logged = any(each.class_name == LOGGED_CLASS for each in own)
+        self.logged = {each: served[each] for each in own if each.class_name == LOGGED_CLASS}
         stored = [each for each in own if each.class_name != LOGGED_CLASS and named_segments(each)]
         named = {segment for each in stored for segment in named_segments(each)}
         self.segments |= named
@@ -88,20 +89,32 @@ class Withdrawal:
                     self.stays = "some nodes still serve a former key's manifest of it; erase it again later"
                     self.is_readable = True
 
+    async def withdraw_logged(self, anchor: SegmentID) -> None:
+        """After `run`, once the log shows that the post is removed. Holders of an earlier release go on serving it, and stay in
+        `logged`. Raises as `run`.
+        """
+        for each, serving in self.logged.items():
+            await self._withdraw(each, serving, {anchor})
+        served = await self._served(sorted(set[NodeID]().union(*self.logged.values())))
+        self.logged = {each: served[each] for each in self.logged if each in served}
+
     async def indexed_and_shared(self) -> list[SegmentID]:
         """After `run`: the segments that other objects keep, and whose pointers may still lead to its files."""
         network, shared = self.network, await asyncio.to_thread(self.catalog.terms.needed, self.segments)
-        if not (shared and self.withdrawn_ms) or (ledger := network.configured_ledger()) is None:
+        if not (shared and self.withdrawn_ms) or network.configured_ledger() is None:
             return []
-        books = await read_books(ledger, network.key.public, sorted(shared), network.now_ms)
-        found = await own_annotations(network, Purpose.BLOCKS, await holders_of(network, ledger, books, shared))
+        await self._holders(shared)
+        found = await own_annotations(network, Purpose.BLOCKS, {at: self._held_by[at] for at in shared})
         return [at for at, holders in found.items() if holders]
 
     async def _holders(self, segments: Collection[SegmentID]) -> list[NodeID]:
         if (ledger := self.network.configured_ledger()) is None or not segments:
             return []
-        books = await read_books(ledger, self.network.key.public, sorted(segments), self.network.now_ms)
-        return sorted({node for nodes in (await holders_of(self.network, ledger, books, segments)).values() for node in nodes})
+        new = sorted(set(segments) - self._held_by.keys())
+        for at, entry in zip(new, await find_all(ledger, SEGMENTS, new), strict=True):
+            self._held_by[at] = await active_holders(ledger, entry)
+        await find_addresses(self.network, nodes := sorted({node for at in segments for node in self._held_by[at]}))
+        return nodes
 
     async def _have_ended(self, segments: Sequence[SegmentID]) -> bool:
         ledger = self.network.configured_ledger()

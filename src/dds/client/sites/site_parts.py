@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
@@ -12,6 +12,7 @@ from dds.client.sites.reading import site_named, site_names
 from dds.client.sites.site_head import site_address
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, RemoteError, UnavailableError
+from dds.protocol.listings import ID_BYTES
 from dds.protocol.references import Role
 
 
@@ -23,13 +24,33 @@ class SitePart:
     version: int | None = None
 
 
-async def site_parts(client: ClientSession, *, ask: bool = True, to_list: bool = False) -> list[SitePart]:
+async def parts_among(client: ClientSession, contents: Sequence[CID]) -> list[SitePart]:
+    """Asks only the sites that the catalog names for these objects, unless an earlier release may have left some out."""
+    catalog = client.catalog
+
+    def owners() -> set[str] | None:
+        references = [(cid, each) for cid in contents for each in catalog.references(cid)]
+        is_known = len({cid for cid, _ in references}) == len(set(contents))
+        is_known &= all(len(each.id) == ID_BYTES for cid in contents for each in catalog.wanted.of(cid))
+        if is_known and all(each.role in (Role.PUT, Role.VERSION) and each.name != cid_text(cid) for cid, each in references):
+            return {each.owner for _, each in references if each.role == Role.VERSION}
+        return None
+
+    only = await asyncio.to_thread(owners)
+    return [] if only == set() else [each for each in await site_parts(client, only=only) if each.content in contents]
+
+
+async def site_parts(
+    client: ClientSession, *, ask: bool = True, to_list: bool = False, only: Collection[str] | None = None
+) -> list[SitePart]:
     """Return the parts of every site that this home knows. Without `ask`, or if a site's holders are unreachable, the versions
     last seen are used; in the second case none counts as old. `to_list`: a site whose address cannot be found now is
     described from the catalog alone.
     """
     parts: list[SitePart] = []
     for name in await site_names(client):
+        if only is not None and name not in only:
+            continue
         try:
             parts.append(SitePart((await site_address(client, name)).anchor.content, name, "address"))
         except InputError:  # a file that is only named like an address

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from dds.client.maintenance.compaction.compaction import DAEMON_BYTES_MAX, Compaction
+from dds.client.objects.unfinished_removals import is_log_due
 from dds.ledger_client.unattended import unattended
 from dds.node.home.rounds import ScheduledJob
 from dds.node.home.session import HomeSession
@@ -32,9 +33,15 @@ class CompactionJob(Part):
         return {"home-compact": self.rounds, "home-purge": self.purges}
 
     async def purge(self, now_ms: int) -> None:
-        removed, only_erased = (await self._session.catalog()).removed, not (await self._session.config()).auto_compact
+        catalog, only_erased = await self._session.catalog(), not (await self._session.config()).auto_compact
+        removed = catalog.removed
         if not await asyncio.to_thread(
-            lambda: removed.to_withdraw() or removed.erased_segments() or removed.due(now_ms, only_erased=only_erased)
+            lambda: (
+                removed.to_withdraw()
+                or removed.erased_segments()
+                or removed.due(now_ms, only_erased=only_erased)
+                or is_log_due(catalog, now_ms)
+            )
         ):
             return
         from dds.client.erasing import purge_due, withdraw_queued

@@ -219,7 +219,7 @@ def _show_erasure(session: Session, data: Mapping[str, object], plan: RemovalPla
     from dds.runtime.dates import date_text
 
     names, date_ms = _removed_names(plan), erasure.gone_by_ms
-    erased = {"erased": [*map(cid_text, erasure.withdrawn)], "gone_by_ms": date_ms}
+    erased = {"erased": [*map(cid_text, erasure.withdrawn)], "gone_by_ms": date_ms, "purge_by_ms": erasure.purge_by_ms}
     staying = {line.partition(":")[0] for line in erasure.staying}
     gone = {cid for cid in erasure.withdrawn if cid_text(cid) not in staying}
     lines = [
@@ -230,6 +230,12 @@ def _show_erasure(session: Session, data: Mapping[str, object], plan: RemovalPla
     if date_ms is not None:
         session.say(
             f"other gateways and caches stop serving it within minutes; its bytes leave the disks by {date_text(date_ms)}"
+        )
+    if erasure.purge_by_ms is not None:
+        session.say(
+            "note: it is stored with other objects, which the daemon or a command repacks in an hour or later. The date holds "
+            f"if one runs in this home by {date_text(erasure.purge_by_ms)}. To do it now, run: "
+            + command_hint("compact --purge", session)
         )
     _show_undo(session, data, plan)
     for line in erasure.staying:

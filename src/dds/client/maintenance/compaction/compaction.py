@@ -58,7 +58,7 @@ from dds.protocol.compaction import CompactionResult
 from dds.protocol.erasure import BATCH_MS
 from dds.protocol.keeping import running
 from dds.protocol.keeping_plan import Stays
-from dds.protocol.replacement import may_replace, paying
+from dds.protocol.replacement import may_replace, obstacle, paying
 from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.term_records import DAY_MS, Need
@@ -99,6 +99,22 @@ class Compaction:
         if jobs:
             await self._require_only_home(found)
         return self._result(jobs)
+
+    async def doubtful(self, segments: Collection[SegmentID]) -> set[SegmentID]:
+        """Those that a purge may have to leave alone. Unlike `plan`, it does not read their objects."""
+        books = await read_books(self.ledger, self.network.key.public, sorted(segments), self.network.now_ms)
+        is_shared = await asyncio.to_thread(shares_catalog, self.catalog)
+        if await asyncio.to_thread(damaged_copies, self.catalog.path) or (
+            not is_shared and await self._count_unknown(books) > 0
+        ):
+            return set(segments)
+        planner = replace(self._planner(), is_shared=is_shared)
+        return await planner.relied_on_elsewhere(books, segments) | {
+            at
+            for at in segments
+            if obstacle(books, books.segments[at], set(books.contracts))
+            or any(each.contract in books.endowments for each in paying(books.segments[at]))
+        }
 
     async def run(
         self, near: Collection[SegmentID] | None = None, confirm: Callable[[CompactionResult], bool] = lambda plan: True

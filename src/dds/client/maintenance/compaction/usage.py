@@ -88,6 +88,23 @@ async def bodies_of(network: Network, manifest: Manifest) -> list[Body]:
         return [body async for body in blocks.bodies()]
 
 
+async def having_block(
+    network: Network, catalog: Catalog, segment_id: SegmentID, block: CID, notes: Sequence[ContentNote]
+) -> list[ContentNote]:
+    """Those of a segment's objects that need this block of it, as far as the home has their manifests."""
+    segment = await asyncio.to_thread(remembered_segment, catalog, segment_id, network.name)
+    if segment is None or segment.entry_of(block) is None:
+        return []
+    found = []
+    for note, raw in await asyncio.to_thread(lambda: [(each, catalog.care.manifest(each.cid)) for each in notes]):
+        usage = Usage()
+        with suppress(DDSError):
+            for body in await bodies_of(network, manifest) if (manifest := parse_stored(raw)) else ():
+                usage.add(body)
+        found += [note] * (usage.bits.get(segment_id, 0) >> segment.by_cid[block] & 1)
+    return found
+
+
 async def survey(
     network: Network, catalog: Catalog, found: HomeTerms, patience_s: float, only: Collection[SegmentID] | None = None
 ) -> Survey:

@@ -184,6 +184,11 @@ class PostLog:
         self._log: Log | None = None
         self._opening = asyncio.Lock()
         self._salvaged: tuple[Log, Salvage] | None = None  # its positions hold until another writer takes the log
+        self.appended: dict[CID, set[str]] = {}  # the names that this writer has given to posts, and not removed
+
+    @property
+    def held(self) -> Log | None:
+        return self._log if self.is_open else None
 
     @property
     def is_open(self) -> bool:
@@ -193,6 +198,7 @@ class PostLog:
         async with self._opening:
             if self._log is None or not self._log.is_open:
                 self._log = await self.logs.open(self.key, settle=False)
+                self.appended.clear()
             return self._log
 
     async def close(self) -> None:
@@ -214,6 +220,9 @@ class PostLog:
         data = seal_note(self.key.signer.seed, os.urandom(SALT_BYTES), Note(content, entry, tuple(removed)))
 
         async def append(log: Log) -> tuple[int, Log]:
+            names = self.appended.setdefault(content, set())
+            names -= {*removed}
+            names |= {entry.name} if entry else set()
             if check is None:
                 return await log.append(data, post), log
             checking = asyncio.create_task(check(log))
@@ -265,6 +274,8 @@ class PostLog:
             stops = [each.position for each in found.records if each.data not in known]
             stops += [gap.start for gap in found.gaps if gap not in given_up]
             await log.truncate(max(min(stops, default=found.end), log.start))
+            if log.start == log.end:
+                self.appended.clear()
             return log.start
 
         return await self._with_open_log(truncate)

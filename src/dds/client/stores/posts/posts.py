@@ -25,6 +25,7 @@ from dds.client.objects.segment_lock import only_packing
 from dds.client.replicated.log.holders import count_denials
 from dds.client.replicated.log.logs import Logs
 from dds.client.replicated.log.replay import Logged
+from dds.client.replicated.log.writer import Log
 from dds.client.stores.catalog.sync import CatalogSync, report
 from dds.client.stores.posts.choice import ABANDONED, noted_anchor
 from dds.client.stores.posts.listing import notes_of_posts
@@ -59,6 +60,7 @@ if TYPE_CHECKING:
     from dds.client.write.storing import Storing
 
 LOCK_WAIT_S: Final = 600.0  # for another process that packs a full log
+REPLAY_EVERY_MS: Final = 600_000  # even the only writer reads the log again, to notice records that holders have lost
 NAMES_SHOWN_MAX: Final = 5
 REMOVAL_TERM: Final = "1d"
 GAP_HINT: Final = "try again when all nodes are online; if it stays missing, give it up with: dds repair posts.log"
@@ -74,6 +76,8 @@ class Posts:
         self._packs = PostPacks(network, catalog, storing)
         self.log = PostLog(logs, catalog)
         self.term = AnchorTerm(network, self.log.key)
+        self._asking = asyncio.Lock()
+        self._replayed: tuple[Log | None, int] = None, 0  # the writer under which the whole log was last read, and when
 
     async def anchor(self) -> CID:
         return await asyncio.to_thread(lambda: self.log.key.anchor.content)
@@ -85,7 +89,9 @@ class Posts:
         Raises:
             As `Logs.salvage`.
         """
-        known = await asyncio.to_thread(self._catalog.posts.unpacked)
+        if await self._is_current():
+            return []
+        held, known = self.log.held, await asyncio.to_thread(self._catalog.posts.unpacked)
         state = await read_posts(self.log.logs, self.log.key, self._catalog, with_unconfirmed=is_synced)
         for gap in state.unreadable:
             if isinstance(gap.error, FormatError):  # the posts that seem to be missing would be forgotten
@@ -101,7 +107,45 @@ class Posts:
         if found is None or not found.end:
             return []  # never written, or expired: the home keeps listing the posts that it knows
         await asyncio.to_thread(self._record, found.start, found.end, state.value.posts, is_synced, known, found.gaps)
+        self._replayed = None if found.gaps else held, self._network.now_ms()
         return [f"{_missing(found.gaps, known)}; {GAP_HINT}"] if found.gaps else []
+
+    async def _is_current(self) -> bool:
+        """Whether only this session has written to the log since it has read it."""
+        held, read_ms = self._replayed
+        if held is not None and held.is_open and abs(self._network.now_ms() - read_ms) < REPLAY_EVERY_MS:
+            with suppress(DDSError):
+                await held.check()
+                return True
+        return False
+
+    async def is_removed(self, content: CID) -> bool:
+        """Whether the log certainly keeps it under no name. Raises as `refresh`."""
+        async with self._asking:  # a removal of many posts reads the log once
+            if not await self._is_current():
+                await self.log.open()
+                await self.refresh(is_synced=await self._sync.is_on())
+                if not await self._is_current():
+                    return False
+        return not self.log.appended.get(content) and await asyncio.to_thread(self._catalog.posts.get, content) is None
+
+    async def purge(self) -> None:
+        """Pack the log if it has the bytes of a removed post.
+
+        Raises:
+            UnavailableError: it still has them. As `pack`.
+        """
+
+        async def has_removed() -> bool:
+            found = await self.log.logs.read_what_is_left(self.log.key)
+            records = [] if found is None else found.records
+            posts = {each.post.content for each in records if each.post is not None}
+            return bool(posts - {each.content for each in self.log.posts_in(records)})
+
+        if await has_removed():
+            await self.pack()
+            if await has_removed():
+                raise UnavailableError("the log of small objects could not be emptied", hint="run: dds repair posts.log")
 
     async def repair(self) -> str | None:
         """Give up the records that no holder has, and pack the others. Returns the problem if they may yet come back.
