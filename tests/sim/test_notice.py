@@ -63,9 +63,12 @@ async def erased_in_time(world, is_new_home):
     assert entry.former
     erased = []
     for seed, content in enumerate([expired, ending, prepaid, posts[0]]):
-        date_ms = (await it.dds(home, "rm", content, "--erase", "--yes"))["gone_by_ms"]
+        told = await it.dds(home, "rm", content, "--erase", "--yes")
+        date_ms, purge = told["gone_by_ms"], told["purge_by_ms"] and (home, told["purge_by_ms"])
         assert date_ms <= world.now_ms() + 33 * DAY_MS
-        erased.append(_Erased(it.owner, parse_cid(content), Random(seed).randbytes(2000), date_ms))
+        erased.append(_Erased(it.owner, parse_cid(content), Random(seed).randbytes(2000), date_ms, purge))
+    assert [bool(each.purge) for each in erased] == [False, False, False, True]
+    await Erasures(it.users, it.faults, None)._purge_at_last(erased)
     for each in erased:
         await Erasures(it.users, it.faults, None)._check_disks(each)
 
@@ -99,7 +102,9 @@ async def released_elsewhere(world):
     shutil.copy(it.home.home.identity_file, other.home.identity_file)
     await it.dds(other, "rm", await put(it, 2, "--term", "1y", home=other), "--yes")
     told = await it.dds(it.home, "rm", posts[0], "--erase", "--yes")
-    assert told["gone_by_ms"] and told["compaction"]["segments_before"] == 1, told
+    assert told["gone_by_ms"] and told["purge_by_ms"], told
+    await world.leap(DAY_S)
+    assert "without removed data cost" in (await world.dds(it.home, "list")).stderr
     await it.dds(it.home, "catalog check")
 
 

@@ -52,7 +52,7 @@ class _Erased:
     content: CID
     data: bytes
     gone_by_ms: int
-    purging: Host | None = None  # the date holds if a program runs in this home
+    purge: tuple[Host, int] | None = None  # the date holds if a program runs in this home by this time
 
 
 class Erasures(Objects):
@@ -124,7 +124,8 @@ class Erasures(Objects):
             await self._remove_plainly(home, content)
         answer = await self._users.dds(home, "rm", cid_text(content), "--erase", "--yes")
         if answer.ok and (date_ms := answer.results[0]["gone_by_ms"]):
-            self._note(_Erased(user, content, data, date_ms, home if answer.results[0]["purge_by_ms"] else None))
+            by_ms = answer.results[0]["purge_by_ms"]
+            self._note(_Erased(user, content, data, date_ms, (home, by_ms) if by_ms else None))
             if UNSYNCHRONIZED in answer.stderr:
                 del user.promises.erasures[cid_text(content)]
 
@@ -219,17 +220,23 @@ class Erasures(Objects):
             await world.leap(hours * HOUR_S)
             await asyncio.sleep(WORK_S / 4)
             servers = {each.content: await self._servers(each.content) for each in erased}
-        for home in dict.fromkeys(each.purging for each in erased if each.purging in each.user.homes):
-            assert home is not None
-            await world.dds(home, "list")
         for content, who in servers.items():
             world.history.counts["erasures checked"] += 1
             if who:
                 raise Violation(f"a day after its erasure, {cid_text(content)} is served by {' and '.join(who)}")
         is_on_time = not any(len(each) > 24 for each in world.skipped_epochs) and await self._uploads.purge_fully()
+        await self._purge_at_last(erased)
         for each in erased:
             if is_on_time and each.user.is_tidy:
                 await self._check_disks(each)
+
+    async def _purge_at_last(self, erased: list[_Erased]) -> None:
+        """Do no more than the results ask for: one command in each home, as late as they allow."""
+        world, asked = self._world, [each.purge for each in erased if each.purge and each.purge[0] in each.user.homes]
+        while asked and (left_s := (min(by_ms for _, by_ms in asked) - world.now_ms()) / 1000) > HOUR_S:
+            await world.leap(min(left_s - HOUR_S / 2, DAY_S))
+        for home in dict.fromkeys(home for home, _ in asked):
+            await world.dds(home, "list")
 
     async def _check_disks(self, erased: _Erased) -> None:
         world, data = self._world, erased.data

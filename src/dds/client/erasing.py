@@ -225,10 +225,11 @@ async def _withdraw_all(client: ClientSession, queued: Mapping[CID, int], is_awa
 
 async def _withdraw_post(client: ClientSession, work: Withdrawal) -> None:
     """The log is asked after the search, so a post that any home has put again is spared. If this fails, packing does it."""
-    care, due_ms = client.catalog.care, client.network.now_ms() + ERASE_AFTER_MS
+    care, now_ms = client.catalog.care, client.network.now_ms()
 
     def queue() -> None:
         """It always changes the time, so that a purge that is running does not clear it."""
+        due_ms = now_ms + ERASE_AFTER_MS * bool(client.catalog.deleted.of(work.content))  # else storing has just failed
         care.set_due(LOG_PURGE, min(care.due_ms(LOG_PURGE) or due_ms, due_ms) - 1)
 
     with suppress(DDSError):

@@ -19,7 +19,7 @@ from dds.client.objects.erased_segments import limit_erased
 from dds.client.objects.held_versions import held_warnings
 from dds.client.objects.removal import Erasure, Offline, RemovalPlan
 from dds.client.objects.shares import staying_shares
-from dds.client.objects.unfinished_removals import LOG_PURGE
+from dds.client.objects.unfinished_removals import LOG_PURGE, is_log_due
 from dds.client.reader import silent
 from dds.client.results import Progress
 from dds.client.revoked import revocation_note
@@ -299,10 +299,11 @@ async def _erase(
     await _stop_serving(client, contents)  # first, because the nodes may not answer
     found, ledger = await withdraw_queued(client, is_awaited=True), client.network.configured_ledger()
     catalog, purged = client.catalog, CompactionResult()
-    # What was never listed may be a part of another object, and only the purge shows that for sure.
-    is_unknown = not (plan.contents or await asyncio.to_thread(lambda: any(map(catalog.deleted.of, contents))))
+    # What has no tombstone may be a part of another object, or a post that could not be stored. Only the purge shows that.
+    is_unknown = not await asyncio.to_thread(lambda: any(map(catalog.deleted.of, contents)))
     try:
         is_due = await hasten_doubtful(client, contents, every=is_unknown) or not found.indexed.keys().isdisjoint(contents)
+        is_due |= is_unknown and await asyncio.to_thread(is_log_due, catalog, client.network.now_ms())
         if ledger is not None and not is_due:
             await limit_erased(client.network, catalog, ledger)
     except DDSError as error:

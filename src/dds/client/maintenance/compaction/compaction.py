@@ -38,6 +38,7 @@ from dds.client.maintenance.compaction.usage import (
 )
 from dds.client.objects.home_terms import MANIFESTS_PATIENCE_S, HomeTerms, all_contents, contents_near, load_terms
 from dds.client.objects.planner import Planner, holders_of, layouts_unknown, unread_names
+from dds.client.objects.removal import unused_rent
 from dds.client.objects.segment_lock import changing_segments, only_compaction
 from dds.client.objects.settling import shares_catalog
 from dds.client.payment.books import find_all, read_books
@@ -46,7 +47,7 @@ from dds.client.payment.holds import holding
 from dds.client.payment.offers import Confirm, accept
 from dds.client.results import Progress
 from dds.client.transfer.manifest import require_enough, spread_manifest
-from dds.ledger.records import CONTRACTS, SEGMENTS, Course
+from dds.ledger.records import ACCOUNTS, CONTRACTS, SEGMENTS, Course
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.outage import surviving_outages
 from dds.primitives.cid import CID, cid_text
@@ -55,7 +56,7 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import counted
 from dds.primitives.units import GIB, MIB
 from dds.protocol.compaction import CompactionResult
-from dds.protocol.erasure import BATCH_MS
+from dds.protocol.erasure import BATCH_MS, PURGE_WITHIN_MS
 from dds.protocol.keeping import running
 from dds.protocol.keeping_plan import Stays
 from dds.protocol.replacement import may_replace, obstacle, paying
@@ -101,20 +102,28 @@ class Compaction:
         return self._result(jobs)
 
     async def doubtful(self, segments: Collection[SegmentID]) -> set[SegmentID]:
-        """Those that a purge may have to leave alone. Unlike `plan`, it does not read their objects."""
-        books = await read_books(self.ledger, self.network.key.public, sorted(segments), self.network.now_ms)
-        is_shared = await asyncio.to_thread(shares_catalog, self.catalog)
-        if await asyncio.to_thread(damaged_copies, self.catalog.path) or (
-            not is_shared and await self._count_unknown(books) > 0
+        """Those that a purge in the next days may have to leave alone. Unlike `plan`, it reads no manifest."""
+        catalog, account, late_ms = self.catalog, self.network.key.public, self.network.now_ms() + PURGE_WITHIN_MS
+        books = await read_books(self.ledger, account, sorted(segments), self.network.now_ms)
+        is_shared, funds = await asyncio.to_thread(shares_catalog, catalog), await self.ledger.find(ACCOUNTS, account)
+        if (
+            funds is None
+            or funds.balance <= unused_rent(books, segments)
+            or await asyncio.to_thread(damaged_copies, catalog.path)
         ):
             return set(segments)
-        planner = replace(self._planner(), is_shared=is_shared)
-        return await planner.relied_on_elsewhere(books, segments) | {
-            at
-            for at in segments
-            if obstacle(books, books.segments[at], set(books.contracts))
-            or any(each.contract in books.endowments for each in paying(books.segments[at]))
-        }
+        if not is_shared and await self._count_unknown(books) > 0:
+            return set(segments)
+
+        def is_hindered(at: SegmentID) -> bool:
+            ends = catalog.terms.ends(catalog.terms.users([at])[0][at]).values()
+            return bool(obstacle(books, books.segments[at], books.contracts)) or (
+                any(each.contract in books.endowments for each in paying(books.segments[at]))
+                or any(each.ends_ms < late_ms for each in ends)
+            )
+
+        hindered = await asyncio.to_thread(lambda: set(filter(is_hindered, segments)))
+        return hindered | await replace(self._planner(), is_shared=is_shared).relied_on_elsewhere(books, segments)
 
     async def run(
         self, near: Collection[SegmentID] | None = None, confirm: Callable[[CompactionResult], bool] = lambda plan: True
