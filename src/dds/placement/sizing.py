@@ -139,6 +139,11 @@ def last_resort(narrowest: Geometry, live: int, nodes: int) -> Geometry | None:
     return Geometry(live - parity, parity)
 
 
+def log_geometry(default: Geometry, available: int) -> Geometry:
+    """A write to a log needs m + 1 holders, which at k = 1 are all. One more keeps the parity, and lets any one be off."""
+    return Geometry(2, default.m) if default.k == 1 and available > default.n else default
+
+
 def width_of(geometry: Geometry, data_bytes: int) -> int:
     """The number of nodes that this much data is spread over; very little data is stored as m + 1 copies."""
     return stripe_shapes(geometry, min(max(data_bytes, 1), geometry.stripe_bytes))[0].k + geometry.m

@@ -19,6 +19,7 @@ from weakref import WeakSet
 from msgspec.structs import replace as replace_fields
 
 from dds import platforms
+from dds.client.maintenance.tiering.upgrade import Upgrader
 from dds.client.objects.paid import paid_ends
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
@@ -172,6 +173,12 @@ class BucketPacks:
         """Whether a pack would have its full width now."""
         choice = await self._client.storing.choose_in_a_hurry(self._own_name(), LARGE_PACK_BYTES, self.options)
         return choice.options.usual is None and not choice.lacks_nodes
+
+    async def refit_logs(self) -> None:
+        """See `Upgrader.refit_logs`."""
+        client = self._client
+        if (ledger := client.network.configured_ledger()) is not None:
+            await Upgrader(client.network, client.catalog, client.home, ledger).refit_logs()
 
     async def block(self, piece: Piece) -> bytes:
         with _with_repair_hint():

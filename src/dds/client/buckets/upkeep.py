@@ -90,6 +90,7 @@ class Upkeep:
         async with self._one:
             if self._terms.is_paid:  # otherwise nodes delete nothing
                 await self._run_task("reviving the buckets", self._revive)
+                await self._run_task("fitting the logs to the network", self._packs.refit_logs)
                 await self._run_task("compacting the buckets", self._compact)
                 if self._has_narrow():
                     self._warn("narrow", NARROW)

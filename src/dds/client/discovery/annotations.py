@@ -39,9 +39,10 @@ async def annotate(network: Network, annotation: Annotation, nodes: Collection[N
 
 
 async def _offer(network: Network, raw: bytes, nodes: Collection[NodeID]) -> int:
-    request, timeout_s = ManifestRequest(raw), network.connections.wait_s(TIMEOUT_S)
+    request = ManifestRequest(raw)
 
     async def offer(node: NodeID) -> bool:
+        timeout_s = network.connections.timeout_s(node, TIMEOUT_S)
         try:
             reply = await network.client.call(
                 node, "/v1/manifests", request, ManifestReply, max_bytes=REPLY_BYTES_MAX, timeout_s=timeout_s
@@ -65,11 +66,12 @@ async def own_annotations(
     All segments query their holders in the same order, so that a few requests cover many segments. `missed`: how many
     holders may never have received the annotation. So many more are asked, and so many denials are no answer.
     """
-    seed, timeout_s = os.urandom(16), network.connections.wait_s(TIMEOUT_S)
+    seed = os.urandom(16)
     unasked = {each: sorted(set(nodes), key=lambda node: sha256(seed + node)) for each, nodes in holders.items()}
     wanted, found = {each: ANSWERS_WANTED + (missed or {}).get(each, 0) for each in holders}, dict[SegmentID, list[NodeID]]()
 
     async def ask(node: NodeID, segments: Sequence[SegmentID]) -> None:
+        timeout_s = network.connections.timeout_s(node, TIMEOUT_S)
         with suppress(DDSError):
             for at in range(0, len(segments), ITEMS_MAX):
                 part = segments[at : at + ITEMS_MAX]
@@ -131,9 +133,10 @@ async def _fetch(
 
 async def manifests_at(network: Network, content: CID, nodes: Collection[NodeID]) -> dict[bytes, Manifest]:
     """Fetch the distinct valid manifests of `content` that these nodes have, keyed by their signed bytes."""
-    path, timeout_s = f"/v1/content/{cid_text(content)}", network.connections.wait_s(TIMEOUT_S)
+    path = f"/v1/content/{cid_text(content)}"
 
     async def ask(node: NodeID) -> list[bytes]:
+        timeout_s = network.connections.timeout_s(node, TIMEOUT_S)
         try:
             reply = await network.client.get(node, path, max_bytes=CONTENT_REPLY_BYTES_MAX, timeout_s=timeout_s)
             return decode(reply, ContentReply, max_bytes=CONTENT_REPLY_BYTES_MAX).manifests[:MANIFESTS_PER_REPLY_MAX]

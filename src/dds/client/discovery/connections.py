@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from cachetools import FIFOCache
 
+from dds.client.discovery.silence import Silence
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB
@@ -40,6 +41,7 @@ class Connections:
 
     def __init__(self, client: PeerClient, pings: Callable[[], Mapping[NodeID, str]]) -> None:
         self.are_borrowed = False  # from the home's daemon, which keeps them open
+        self.silence = Silence(client, self.wait_s)
         self._client, self._pings = client, pings
         self._pinging: asyncio.Task[None] | None = None
         self._rounds_left = 0
@@ -53,7 +55,8 @@ class Connections:
             self._avoided_until_s[node] = asyncio.get_running_loop().time() + AVOIDED_S
 
     def is_avoided(self, node: NodeID) -> bool:
-        return node in self._avoided_until_s and self._avoided_until_s[node] > asyncio.get_running_loop().time()
+        has_failed = node in self._avoided_until_s and self._avoided_until_s[node] > asyncio.get_running_loop().time()
+        return has_failed or self.silence.has_lasted(node)
 
     def cost(self, node: NodeID) -> tuple[bool, bool, bool]:
         """A sort key for nodes that can all answer a small request."""
@@ -74,6 +77,10 @@ class Connections:
     def wait_s(self, local_s: float) -> float:
         """Scale a timeout of `local_s` on a local network to this link."""
         return local_s + (WAIT_ROUND_TRIPS * self._client.link.base_round_trip_s if self.is_distant else 0.0)
+
+    def timeout_s(self, node: NodeID, local_s: float) -> float:
+        """As `wait_s`, but short for a node that has been silent for long."""
+        return self.silence.timeout_s(node, self.wait_s(local_s))
 
     def progress(self, nodes: Collection[NodeID]) -> Callable[[], bool]:
         """Return a check for whether these nodes have sent data since now. If so, asking others only splits the bandwidth."""
@@ -111,6 +118,7 @@ class Connections:
     async def close(self) -> None:
         pinging, self._pinging = self._pinging, None
         await cancel_all([*self._detached, *([pinging] if pinging else [])])
+        await self.silence.close()
 
     async def _keep_pinging(self) -> None:
         while self._rounds_left:

@@ -408,6 +408,7 @@ class Network:
             RemoteError: the peer failed or is unreachable.
             FormatError: the reply is not a message of this kind.
         """
+        timeout_s = self.connections.silence.timeout_s(node, timeout_s)
         try:
             raw = await self.client.get(node, path, max_bytes=max_bytes, timeout_s=timeout_s)
         except DDSError as error:

@@ -60,15 +60,21 @@ class Pings:
 
     def __init__(self) -> None:
         self._running: dict[NodeID, asyncio.Task[bool]] = {}
-        self._overdue: set[asyncio.Task[bool]] = set()  # a survey has waited for these already
         self._survey: asyncio.Task[Survey] | None = None
         self._surveyed_s = -inf
 
     async def count(self, network: Network, enough: int, least: int) -> int:
         """Count the nodes with free space that answer, up to `enough`. Once `least` have, the rest get STRAGGLERS_S each."""
-        pings = [self._ping(network, each.node_id) for each in network.candidates(FALLBACK_CLASS)]
+        pings = {self._ping(network, each.node_id): each.node_id for each in network.candidates(FALLBACK_CLASS)}
         await _answers(pings, least)
-        return min(await _answers(pings, enough, network.connections.wait_s(STRAGGLERS_S)), enough)
+
+        def answered() -> int:
+            return sum(ping.done() and ping.result() for ping in pings)
+
+        count = -1
+        while count < (count := answered()) < enough:
+            await network.connections.silence.wait(pings, STRAGGLERS_S, lambda: answered() > count)
+        return min(count, enough)
 
     async def count_among(self, network: Network, nodes: Collection[NodeID], enough: int) -> int:
         """Count those of `nodes` that answer, up to `enough`."""
@@ -88,11 +94,12 @@ class Pings:
         now = asyncio.get_running_loop().time
         began_s = now()
         pings = {node: self._ping(network, node) for node in network.storing_nodes()}
-        fresh = {node: ping for node, ping in pings.items() if ping not in self._overdue}
+        silence = network.connections.silence
+        fresh = {node: ping for node, ping in pings.items() if not silence.has_lasted(node)}
         await _answers(fresh.values(), -(-len(pings) // 2))
         if fresh:
             await asyncio.wait(fresh.values(), timeout=max(SILENCE_S_MIN, SILENCE_FACTOR * (now() - began_s)))
-        self._overdue = {ping for ping in pings.values() if not ping.done()}
+        silence.suspect([node for node, ping in fresh.items() if not ping.done()], now() - began_s)
         self._surveyed_s = now()
         silent = frozenset(node for node, ping in pings.items() if not (ping.done() and ping.result()))
         if len(silent) > SPARES:  # this machine's link is the likelier cause
@@ -111,13 +118,11 @@ class Pings:
         return self._running[node]
 
 
-async def _answers(pings: Collection[asyncio.Task[bool]], enough: int, gap_s_max: float | None = None) -> int:
-    """Count the answers until there are `enough`, all pings have ended, or none has for `gap_s_max`."""
+async def _answers(pings: Collection[asyncio.Task[bool]], enough: int) -> int:
+    """Count the answers until there are `enough`, or all pings have ended."""
     pending = {ping for ping in pings if not ping.done()}
     count = sum(ping.result() for ping in pings if ping.done())
     while pending and count < enough:
-        done, pending = await asyncio.wait(pending, timeout=gap_s_max, return_when=asyncio.FIRST_COMPLETED)
-        if not done:
-            break
+        done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
         count += sum(ping.result() for ping in done)
     return count

@@ -123,7 +123,7 @@ class IndexClient:
         return [Answer(each, referrals) for each in reply.holders]
 
     async def _call(self, node: NodeID, request: IndexRequest) -> IndexReply:
-        most, timeout_s = INDEX_REPLY_BYTES_MAX, self.connections.wait_s(TIMEOUT_S)
+        most, timeout_s = INDEX_REPLY_BYTES_MAX, self.connections.timeout_s(node, TIMEOUT_S)
         return await self._client.call(node, INDEX_PATH, request, IndexReply, max_bytes=most, timeout_s=timeout_s)
 
     def _nearest_of(self, keys: Iterable[bytes]) -> Iterable[NodeID]:

@@ -43,7 +43,7 @@ async def spread_manifest(
     network: Network, raw: bytes, nodes: Iterable[NodeID], wanted: int | None = None, silent: set[NodeID] | None = None
 ) -> list[NodeID]:
     """Send it to all nodes or, in their order, until `wanted` keep it. Returns those that do. As `takes_manifest`."""
-    left = list(dict.fromkeys(nodes))
+    left = sorted(dict.fromkeys(nodes), key=network.connections.silence.has_lasted)
     wanted = len(left) if wanted is None else wanted
     keepers: list[NodeID] = []
     while asked := left[: wanted - len(keepers)]:
@@ -68,7 +68,7 @@ async def takes_manifest(network: Network, node: NodeID, raw: bytes, silent: set
             ManifestRequest(raw),
             ManifestReply,
             max_bytes=REPLY_BYTES_MAX,
-            timeout_s=MANIFEST_TIMEOUT_S,
+            timeout_s=network.connections.silence.timeout_s(node, MANIFEST_TIMEOUT_S),
             flow=flow,
         )
 

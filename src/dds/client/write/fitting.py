@@ -20,7 +20,7 @@ from dds.client.discovery.ways import part_of
 from dds.client.payment.headroom import Purpose, purpose
 from dds.client.payment.offers import Declined, NoSpace
 from dds.client.payment.put_payment import NO_NODES, PutPayment
-from dds.client.payment.registry import NodeCounts
+from dds.client.payment.registry import NodeCounts, supply_of
 from dds.client.payment.space import MORE_SPACE_HINT, STREAM_BYTES_MIN, OtherGeometry
 from dds.client.results import PutOptions
 from dds.client.write.archive_choice import choose_with_archive
@@ -38,6 +38,7 @@ from dds.placement.roles import storage_role
 from dds.placement.sizing import (
     class_of,
     last_resort,
+    log_geometry,
 )
 from dds.primitives.errors import DDSError, LedgerRefused, NotEnoughNodes
 from dds.primitives.text import counted
@@ -141,6 +142,16 @@ class Fitting:
             return self._with_relays(choice)
         geometries = choice.layout.narrower
         return self._with_relays(await self._narrowed(choice, nodes, geometries[geometries.index(choice.geometry) :], survey))
+
+    async def choose_for_log(self, facts: Facts, options: PutOptions, *, new_bytes: int = 0) -> Choice:
+        """As `choose`, for the anchor of a log. The default's contract pays for a `log_geometry` too."""
+        choice = await self.choose(facts, options, with_rules=False, data_bytes=0, new_bytes=new_bytes)
+        usual, disks = choice.geometry, choice.layout.disks if choice.layout else ()
+        k, m = wider = log_geometry(usual, self._counts.at_most(supply_of(disks).available + 1) - 1)
+        if wider == usual or await self._counts.pings.count(self.network, wider.n, usual.n) < wider.n:
+            return choice
+        options = replace(choice.options, k=k, m=m, usual=choice.options.usual or (choice.options.class_name, *usual))
+        return replace(choice, options=options, has_narrower=True)
 
     async def _narrowed(self, choice: Choice, nodes: int, geometries: Sequence[Geometry], survey: Survey | None) -> Choice:
         """Fit a default to the nodes that answer. `geometries`: those that any put may take, from its own down."""

@@ -89,7 +89,7 @@ class Placing:
         fast_m = wanted.m if self.is_fast else None
         is_resumed = resumed is not None
         there = {} if ended is None else ended.there()
-        order = order if ended is None else ended.in_place(order)
+        order = sparing(order if ended is None else ended.in_place(order), self.network.connections.silence.has_lasted)
         sender = SegmentSender(self.network, order, upload_id, path, is_resumed, self.count, contract, ticket, fast_m, there)
         if self.desk is not None:
             sender.inline_bytes_max = COMMIT_INLINE_BYTES_MAX
@@ -138,6 +138,14 @@ class Placing:
                 self.catalog.close_upload(upload_id)
 
         await asyncio.to_thread(note)
+
+
+def sparing(order: Draw, is_silent: Callable[[NodeID], bool]) -> Draw:
+    """Exchange silent nodes for spares, as the upload would after a wait. They become the last spares."""
+    spares = [node for node in order.spares if not is_silent(node)]
+    chosen = tuple(spares.pop(0) if spares and is_silent(node) else node for node in order.chosen)
+    last = [node for node in (*order.spares, *order.chosen) if node not in (*chosen, *spares)]
+    return Draw(chosen, (*spares, *last), order.bends)
 
 
 def without(order: Draw, taken: Collection[NodeID]) -> Draw:

@@ -40,6 +40,7 @@ from dds.primitives.ids import ID_BYTES, FragmentRoot, NodeID, SegmentID, Segmen
 from dds.protocol.forwarding import Turn
 from dds.protocol.upload import (
     BATCH_S_MAX,
+    STRAGGLER_S_MIN,
     WINDOW_STRIPES_MIN,
     Abandon,
     Commit,
@@ -388,6 +389,8 @@ class SegmentSender:
     def _abandon(self, index: int, node: NodeID, why: Failure) -> None:
         log.info("segment upload: gave up on node %s for index %d: %s", id_text(node), index, why.value)
         self.network.ranking.struck(node, self._now())
+        if why is Failure.SLOW:
+            self.network.connections.silence.suspect([node], STRAGGLER_S_MIN)
         if (beginning := self._already.pop(node, None)) is not None:
             beginning.cancel()
         self._left_out.pop(node, None)

@@ -18,6 +18,7 @@ from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.queries import held_by
+from dds.client.discovery.silence import GONE_S
 from dds.client.payment.holds import current_hold
 from dds.client.payment.put_payment import PutPayment
 from dds.client.write.packer import Twin
@@ -279,12 +280,18 @@ class StoredSegments:
             for index, node in enumerate(nodes):
                 shares.setdefault(node, set()).add((segment_id, index))
         polls = {node: asyncio.create_task(self._holds(node, each)) for node, each in shares.items()}
-        pending = set(polls.values())
+        silence, requests = self.network.connections.silence, {poll: node for node, poll in polls.items()}
+
+        def is_enough() -> bool:
+            late = [node for node, poll in polls.items() if not poll.done()]
+            return len(late) <= stragglers or all(silence.has_lasted(node, GONE_S) for node in late)
+
         try:
-            while len(pending) > stragglers:
-                _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
-            if pending:
-                await asyncio.wait(pending, timeout=STRAGGLER_WAIT_S)
+            if len(requests) > stragglers:
+                await asyncio.wait(requests, return_when=asyncio.FIRST_COMPLETED)
+            while not is_enough():
+                await silence.wait(requests, GONE_S, is_enough)
+            await silence.wait(requests, STRAGGLER_WAIT_S)
             held = {node: poll.result() for node, poll in polls.items() if poll.done()}
         finally:
             await cancel_all(polls.values())

@@ -232,8 +232,8 @@ class Storing(Fitting):
             return await self.store(source, choice.options, lambda progress: None, size, confirm)
 
         facts = Facts(name, "file", "application/octet-stream", size)
-        choose = partial(self.choose, facts, options, with_rules=not room.log_bytes, data_bytes=0)  # holders keep copies
-        return await self._fitted(choose, store)
+        choose = partial(self.choose, facts, options, data_bytes=0)  # holders keep copies
+        return await self._fitted(partial(self.choose_for_log, facts, options) if room.log_bytes else choose, store)
 
     @asynccontextmanager
     async def prepared(

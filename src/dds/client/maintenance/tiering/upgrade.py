@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from dds.client.discovery.network import Network
+from dds.client.discovery.pinging import Pings
 from dds.client.discovery.segments import open_segment
 from dds.client.maintenance.tiering.handover import complete_handover
 from dds.client.maintenance.tiering.move import Move, Target
@@ -29,13 +30,16 @@ from dds.client.objects.home_terms import HomeTerms, all_contents, load_terms, n
 from dds.client.payment.books import read_books
 from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import PutPayment
+from dds.client.replicated.heads.anchors import is_anchor
+from dds.client.replicated.log.logs import ANCHOR_ENDING
 from dds.client.results import Progress
 from dds.client.write.widening import allow_widening
-from dds.erasure.geometry import ARCHIVES, SIZED_CLASSES, WIDE_LADDER, WIDE_SHORT
+from dds.erasure.geometry import ARCHIVES, SIZED_CLASSES, SMALL_CLASS, SMALL_GEOMETRIES, WIDE_LADDER, WIDE_SHORT
 from dds.ledger.records import RENEWAL_BUDGETS, SEGMENTS, Segment, contract_id
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.disks import read_offered
 from dds.ledger_client.spending import spending_limit
+from dds.ledger_client.unattended import unattended
 from dds.placement.policy import FALLBACK_CLASS
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError
@@ -85,6 +89,11 @@ def upgradable_contents(catalog: Catalog) -> list[ContentNote]:
     return [note for note in notes if geometries[note] not in ((None, None), WIDE_SHORT, WIDE_LADDER[-1])]
 
 
+def _smallest_logs(catalog: Catalog) -> list[ContentNote]:
+    notes = [note for note in catalog.named(f"*{ANCHOR_ENDING}") if note.class_name == SMALL_CLASS and is_anchor(note)]
+    return [note for note in notes if catalog.tier(note.cid).m == SMALL_GEOMETRIES[0].m]
+
+
 @dataclass(frozen=True, slots=True)
 class Upgrader:
     network: Network
@@ -112,13 +121,25 @@ class Upgrader:
                     try:
                         await self._move(step, journal)
                     except DDSError as error:
-                        if not await self._was_widened(step):
+                        if step.is_refit or not await self._was_widened(step):
                             failed.update({note.cid: error for note in step.contents})
                     finally:  # after Ctrl-C too
                         await self._finish(journal, step.target)
         done = dict.fromkeys(note.cid for step in steps for note in step.contents if note.cid not in failed)
         allowed = await self._allow_widening(await self._read_terms() if steps else found, failed)
         return UpgradeResult(list(done), failed, plan.waiting, allowed)
+
+    async def refit_logs(self) -> None:
+        """Take only the steps that fit this home's logs to the number of nodes, unasked. Raises as `run`, or a step's error."""
+        network, notes = self.network, await asyncio.to_thread(_smallest_logs, self.catalog)
+        plan = await _plan(self.ledger, await load_terms(network, self.catalog, self.ledger, notes)) if notes else UpgradePlan()
+        due = {step.segment: step.target.geometry.n for step in plan.steps if step.is_refit and step.is_within_limit}
+        if not due or await Pings().count_among(network, network.storing_nodes(), max(due.values())) < max(due.values()):
+            return  # the ledger learns of an outage only after hours
+        with unattended(self.catalog.path, "fitting the logs to the network"):
+            result = await self.run(lambda plan: [step for step in plan.steps if step.is_refit and step.segment in due])
+        for error in result.failed.values():
+            raise error
 
     async def _was_widened(self, step: Step) -> bool:
         """Whether it is a room that has the target's parity by now. Its holders widen it without being asked."""

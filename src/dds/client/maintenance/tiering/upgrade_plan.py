@@ -6,27 +6,36 @@ Source: docs/manual/network.md, "Growth".
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dds.client.maintenance.tiering.move import ENDOWED, Target
 from dds.client.objects.home_terms import HomeTerms
 from dds.client.payment.put_terms import PRICE_SLACK_PPM
+from dds.client.payment.registry import supply_of
 from dds.client.replicated.heads.anchors import is_anchor
-from dds.erasure.geometry import SIZED_CLASSES, SMALL_CLASS, WIDE_LADDER, stored_bytes, stripe_shapes
+from dds.erasure.geometry import SIZED_CLASSES, SMALL_CLASS, WIDE_LADDER, Geometry, stored_bytes, stripe_shapes
 from dds.ledger import rent
 from dds.ledger.price_limit import purchase_limit
-from dds.ledger.records import Course, Segment
+from dds.ledger.records import Course, Segment, room_of
 from dds.ledger.tiering import data_bytes, sponsorship_obstacle
 from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.roles import SSN
-from dds.placement.sizing import LIGHT_BYTES_MAX, WIDE_BYTES_MIN, DefaultClass, upgrade_class, widest_geometry
+from dds.placement.sizing import (
+    LIGHT_BYTES_MAX,
+    WIDE_BYTES_MIN,
+    DefaultClass,
+    class_of,
+    log_geometry,
+    upgrade_class,
+    widest_geometry,
+)
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import share_ppm
 from dds.primitives.text import and_more
 from dds.protocol.quote import reserved_shapes, segments_quote
-from dds.protocol.space import Disk, Widening
+from dds.protocol.space import Disk, Layout, Widening
 from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import ContentNote
 
@@ -48,6 +57,7 @@ class Step:
     refund: int  # the unused rent of the old encoding
     is_within_limit: bool  # costs no more than the old encoding would at the price limit that the creator accepted
     total: int = 0  # the most that it may cost: its spending limit
+    is_refit: bool = False  # it keeps its parity: a log that gains or loses a holder
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,9 +76,10 @@ class UpgradePlan:
     def notes(self, count: Callable[[CID], int] = lambda content: 1) -> list[str]:
         """Return the notes for a listing. `count`: how many objects each stands for."""
         groups: dict[str, list[ContentNote]] = {}
-        if self.steps:
-            approval = "" if all(step.is_within_limit for step in self.steps) else " (the cost needs your approval)"
-            groups[f"can be upgraded to survive more losses{approval}: dds tier upgrade"] = self.contents
+        approval = "" if all(step.is_within_limit for step in self.steps) else " (the cost needs your approval)"
+        for is_refit, gain in ((False, "survive more losses"), (True, "fit the number of nodes")):
+            if notes := UpgradePlan([step for step in self.steps if step.is_refit == is_refit]).contents:
+                groups[f"can be upgraded to {gain}{approval}: dds tier upgrade"] = notes
         for note, reason in self.waiting.items():
             groups.setdefault(reason, []).append(note)
         return [
@@ -133,7 +144,11 @@ def plan_upgrades(found: HomeTerms, nodes: int, *, widening: Widening | None = N
         entry, size = narrow.entry, data_bytes(narrow.entry.stripes)
         losses = entry.loss_tolerance
         default = widening.layout(size, narrow.sized_by)
-        if books is None or default is None or losses >= default.usual.m:
+        if books is None or default is None:
+            continue
+        if losses >= default.usual.m:
+            if (refitted := _refitted(entry, default)) and isinstance(step := _step(books, narrow, refitted), Step):
+                plan.steps.append(replace(step, is_refit=True))
             continue
         ladder = widening.geometries(size, narrow.sized_by)
         best = upgrade_class(losses, narrow.sized_by, ladder)
@@ -145,6 +160,15 @@ def plan_upgrades(found: HomeTerms, nodes: int, *, widening: Widening | None = N
         else:
             plan.waiting.update(dict.fromkeys(narrow.contents, f"stored to survive the loss of {losses} nodes; {step}"))
     return plan
+
+
+def _refitted(entry: Segment, default: Layout) -> DefaultClass | None:
+    """Another `log_geometry` for a log. It gives its further holder up only when the ledger has: repair finds no node then."""
+    room, present = room_of(entry), Geometry(entry.stripes[0].k, entry.loss_tolerance)
+    wanted = log_geometry(default.usual, sum(not each.is_away for each in default.disks))
+    if room is None or not room.log_bytes or default.usual.k > 1 or wanted == present or wanted.m != present.m:
+        return None
+    return class_of(wanted) if supply_of(default.disks).available >= wanted.n else None
 
 
 def _step(books: LedgerSnapshot, narrow: Narrow, chosen: DefaultClass) -> Step | str:

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Coroutine, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from dds.client.discovery.holders import NODES_ASKED_MAX, find_addresses, referred_holders
 from dds.client.discovery.network import Network
+from dds.client.discovery.silence import GONE_S
 from dds.ledger.records import ENDED, SEGMENTS, Holding
 from dds.primitives.errors import DDSError, FormatError, IntegrityError
 from dds.primitives.ids import NodeID, SegmentID, id_text
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 TIMEOUT_S: Final = 15.0
-HEARING_S: Final = 5.0  # the wait for slow nodes before an irreversible decision
+HEARING_S: Final = GONE_S  # the wait for slow nodes before an irreversible decision
 SAMPLED_FIRST: Final = 8  # known nodes to ask first, if the provider index did not suffice
 LINGER_S: Final = 0.3  # the wait once enough have answered: fast liars must not drown out honest holders
 
@@ -78,6 +79,21 @@ async def wait_until(
                 await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
 
 
+async def wait_for_late(
+    network: Network,
+    pending: Mapping[asyncio.Task[None], NodeID],
+    local_s: float,
+    is_enough: Callable[[], bool] = lambda: False,
+    *,
+    is_holder: bool,
+) -> None:
+    """Wait for answers beyond a quorum. A holder's vote rests on them, so it waits in full even for a node that was silent."""
+    if is_holder:
+        await wait_until(pending, is_enough, network.connections.wait_s(local_s))
+    else:
+        await network.connections.silence.wait(pending, local_s, is_enough)
+
+
 class Poll:
     """One offer to the holders of one anchor, and their answers. `key` is empty until a holder has named it.
 
@@ -103,7 +119,7 @@ class Poll:
         self._claims: dict[NodeID, tuple[int, bytes]] = {}  # from every node that replied, holder or not
         self._promises = {b"": NOTHING, offer.promise.raw: offer.promise}  # verified once: most holders send the same bytes
         self._records = {b"": NOTHING, offer.record.raw: offer.record}
-        self._pending: list[asyncio.Task[None]] = []
+        self._pending: dict[asyncio.Task[None], NodeID] = {}
         self._waited_for: set[NodeID] = set()  # their first answers are outstanding
         self._asked_to_compare: set[NodeID] = set()  # already asked to compare
         self._is_heard = False
@@ -138,12 +154,12 @@ class Poll:
             self.asked.add(node)
             self._waited_for.add(node)
             self._is_heard = False
-            self._start(self._ask(node, self._query))
+            self._start(node, self._query)
         for node in self.answers:
             self._ask_to_compare(node)
         wait_s = self._network.connections.wait_s
         await wait_until(self._pending, is_enough, wait_s(HEARING_S) if self._is_holder else None)
-        await wait_until(self._pending, lambda: False, wait_s(LINGER_S))
+        await wait_for_late(self._network, self._pending, LINGER_S, is_holder=self._is_holder)
 
     async def hear(self) -> None:
         """Wait up to HEARING_S for slow nodes: those that have answered may have been rolled back without knowing it."""
@@ -155,11 +171,11 @@ class Poll:
             return not late or is_heard(write_quorum(group.width), group.width - len(group.voters(self.answers)))
 
         if not self._is_heard:
-            await wait_until(self._pending, is_enough, self._network.connections.wait_s(HEARING_S))
+            await wait_for_late(self._network, self._pending, HEARING_S, is_enough, is_holder=self._is_holder)
         self._is_heard = True
 
-    def _start(self, request: Coroutine[Any, Any, None]) -> None:
-        self._pending.append(task := asyncio.create_task(request))
+    def _start(self, node: NodeID, query: Query) -> None:
+        self._pending[task := asyncio.create_task(self._ask(node, query))] = node
         self._network.connections.detach(task)
 
     def _ask_to_compare(self, node: NodeID) -> None:
@@ -171,7 +187,7 @@ class Poll:
         )
         if lacks_vote and not self._is_holder and node not in self._asked_to_compare:
             self._asked_to_compare.add(node)
-            self._start(self._ask(node, self._query._replace(compare=True)))
+            self._start(node, self._query._replace(compare=True))
 
     async def tell(self, nodes: Iterable[NodeID]) -> None:
         """Send the offer, and wait for every answer."""

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.network import Network
-from dds.client.replicated.heads.holders import HEARING_S, LINGER_S, TIMEOUT_S, Poll, ledger_group, wait_until
+from dds.client.replicated.heads.holders import HEARING_S, LINGER_S, TIMEOUT_S, Poll, ledger_group, wait_for_late, wait_until
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import (
     ContentRefused,
@@ -221,11 +221,12 @@ class Holders:
         """Ask all holders, and `others`. Returns when all have answered or failed, or LINGER_S after a quorum has. `thorough`
         waits up to HEARING_S for the rest, because the first to answer may have been rolled back without knowing it.
         """
-        request, answers, pending = LogRequest(self._anchor, self.key, fence, report=report), Answers(), []
+        request, answers = LogRequest(self._anchor, self.key, fence, report=report), Answers()
+        pending: dict[asyncio.Task[None], NodeID] = {}
         awaited = {node for node in (*self.group.nodes, *others) if node != self._own}
 
         def start(node: NodeID, query: Query) -> None:
-            pending.append(task := asyncio.create_task(ask(node, query)))
+            pending[task := asyncio.create_task(ask(node, query))] = node
             self._network.connections.detach(task)
 
         async def ask(node: NodeID, query: Query) -> None:
@@ -246,9 +247,9 @@ class Holders:
                 start(node, Query())
         wait_s = self._network.connections.wait_s
         await wait_until(pending, lambda: (is_enough or self.has_quorum)(answers), wait_s(HEARING_S) if self._own else None)
-        await wait_until(pending, lambda: False, wait_s(LINGER_S))
+        await wait_for_late(self._network, pending, LINGER_S, is_holder=bool(self._own))
         if thorough:
-            await wait_until(pending, has_heard, wait_s(HEARING_S))
+            await wait_for_late(self._network, pending, HEARING_S, has_heard, is_holder=bool(self._own))
             self._late |= awaited
         self._preferred = self._preferred or random.SystemRandom().sample(list(answers), len(answers))
         return dict(answers)
@@ -329,9 +330,11 @@ class Holders:
         """Try the holders of the last write first: only they can detect that the writer was rolled back."""
         nodes, loop = self.group.nodes, asyncio.get_running_loop()
         waiting = [node for node in dict.fromkeys([*self._preferred, *nodes]) if node in nodes]
-        waiting.sort(key=lambda node: (self._busy[node] > 0, self._network.ranking.avoided(node, loop.time())))
+        silence, avoided = self._network.connections.silence, self._network.ranking.avoided
+        waiting.sort(key=lambda node: (silence.has_lasted(node), self._busy[node] > 0, avoided(node, loop.time())))
         running: dict[asyncio.Task[Replica | None], NodeID] = {}
-        hedge_at = loop.time() + self._network.connections.wait_s(HEDGE_S)
+        began_s = loop.time()
+        hedge_at = began_s + self._network.connections.wait_s(HEDGE_S)
         try:
             while (missing := self._missing(write)) and (waiting or running) and len(write.sealed) <= len(nodes) - self.copies:
                 while waiting and (to_all or len(running) < missing):
@@ -344,6 +347,8 @@ class Holders:
                     node, replica = running.pop(task), task.result()
                     if replica is not None:
                         write.add(node, replica)
+            if not missing:
+                silence.suspect([node for node in running.values() if node in self.preferred], loop.time() - began_s)
         finally:
             for task, node in running.items():
                 self._detach(task, node)
@@ -407,5 +412,6 @@ class Holders:
                 node, LOG_PATH + query.text, sent, FullLogReply, max_bytes=MESSAGE_BYTES_MAX, timeout_s=timeout_s
             )
         except DDSError as error:
+            self._network.connections.silence.failed(node, error)
             log.debug("node %s does not serve a log: %s", id_text(node), error.message)
             return None

@@ -78,6 +78,7 @@ class Posting:
         self._quoter = Quoter(network.now_ms, TERMS_MS, self._recheck_anchor)
         self._nines = PostNines(network)
         self._failed_ms = self._packs = 0
+        self._missed = list[NodeID]()  # the silent nodes when too few holders last answered
         self._paying = asyncio.Lock()
         self._packed = asyncio.Event()  # clear while a put packs; a lock would release the others singly, into separate batches
         self._packed.set()
@@ -162,7 +163,8 @@ class Posting:
             InputError, SourceChangedError: the source is unusable, or the quote was declined.
         """
         started, now_ms = time.monotonic(), self._network.now_ms()
-        if abs(now_ms - self._failed_ms) < PAUSE_MS:
+        is_silent = self._network.connections.silence.has_lasted
+        if abs(now_ms - self._failed_ms) < PAUSE_MS or any(map(is_silent, self._missed)):
             return None
         if (new := await self._making(partial(self._make, source, options, now_ms))) is None:
             return None
@@ -189,6 +191,7 @@ class Posting:
         except DDSError as error:
             log.info("the log of posts cannot be used, so this put stores a segment: %s", error.message)
             self._failed_ms = self._network.now_ms()
+            self._missed = [*filter(is_silent, self._network.storing_nodes())] if isinstance(error, NotEnoughNodes) else []
             return None
         post = LoggedPost(position, new.manifest.content, entry, new.post)
         more, kept_ms = await self._finishing((post, taken.holders.preferred))
