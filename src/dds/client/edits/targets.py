@@ -22,7 +22,6 @@ from dds.client.own_names import ambiguous, histories_named, plain_note
 from dds.client.payment.offers import Confirm
 from dds.client.results import PutOptions, PutResult
 from dds.client.session import ClientSession
-from dds.client.sites.delegation import site_anchors
 from dds.client.sites.dropping import Dropped
 from dds.client.sites.site_head import SiteHead, change_site, find_site, is_site_name
 from dds.client.sites.sites import as_version, begin_publication, publish_version
@@ -33,6 +32,7 @@ from dds.primitives.errors import HeadConflict, InputError, NotFoundError
 from dds.primitives.text import printable
 from dds.protocol.histories import History, histories_of, name_id
 from dds.protocol.histories import Version as HistoryVersion
+from dds.protocol.references import Role
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.build_home import build_site_of
 from dds.wire import site_history
@@ -260,7 +260,7 @@ async def find_kind(client: ClientSession, name: str, private: bool | None) -> t
     """
 
     def look() -> tuple[bool, History | None, bool]:
-        has_site = is_site_name(name) and not private and bool(site_anchors(client.catalog, name)[0])
+        has_site = is_site_name(name) and not private and bool(client.catalog.referred(Role.ADDRESS, name))
         history = None if has_site and private is False else only_history(client.catalog, name)
         return has_site, history, history is not None and client.catalog.private_of(history.newest.content) is not None
 
