@@ -13,7 +13,7 @@ File FormatError GetAllResult HomeContent InputError IntegrityError LedgerRefuse
 NoEntryError NotEnoughFragments NotEnoughNodes NotFoundError PartlyStoredError PaymentRequired PrivateError Progress
 Published Quote RemoteError RemovedContent Renewed Repaired Restored Shared SourceChangedError Sponsorship Stat StorageError
 Stored SyncClient SyncFile UnavailableError UnfinishedPut UnsupportedVersion Version __version__ get_all
-Removed SyncWatch Update
+Removed SyncWatch Update ConflictError Edited Linked
 """
 
 
