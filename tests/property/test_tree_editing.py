@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from itertools import pairwise
 
 import pytest
 
@@ -62,7 +63,7 @@ def test_a_directory_is_sharded_and_unsharded_at_the_builders_size(seed):
         assert root == Blocks().build(files)
         posts = parse_node(root.cid, blocks[root.cid]).links[-1].cid
         kinds.append(isinstance(parse_node(posts, blocks[posts]), ShardNode))
-    assert {(False, True), (True, False)} <= set(zip(kinds, kinds[1:], strict=False))
+    assert {(False, True), (True, False)} <= set(pairwise(kinds))
 
 
 def test_only_the_way_to_a_change_is_read():

@@ -13,7 +13,7 @@ from dds.primitives.cid import cid_text
 from dds.primitives.units import KIB, MIB
 from dds.storage.trees.source import compute_cid
 from harness.sim.tester.world import DAY_S
-from tests.sim.test_carrying_over import begin
+from tests.sim.test_carrying_over import begin, say
 from tests.support.virtual_time import play
 
 PAID = {"max_cost": "10"}
@@ -184,3 +184,65 @@ async def erasing(world, private):
 @pytest.mark.parametrize("private", [False, True])
 def test_an_erased_path_leaves_every_version_and_no_other_tree(tmp_path, private):
     play(erasing, tmp_path, private)
+
+
+async def repeating(world):
+    """A plain put names a repeated block once, at its first place, and an edit may remove that place."""
+    it, _ = await begin(world)
+    chosen, large = random.Random(3), noise(MIB, 0) * 2 + noise(9, 0)
+    files = {f"many/{number:0250}": noise(200, chosen.randrange(700)) for number in range(1000)}  # a sharded folder
+    files |= {"a/large": large, "z/large": large, "a/twin/x": b"x", "z/twin/x": b"x", "a/empty": b""}
+
+    async def work(client):
+        await client.publish(files, "site", **PAID)
+        for number in range(24):
+            remove = ["a"] if number == 2 else chosen.sample(sorted(each for each in files if each.startswith("many/")), 4)
+            put = {f"new/{number}": noise(70 * KIB, number)}
+            done = await client.edit("site", put=put, remove=remove, **PAID)
+            for path in [each for each in files if each in remove or each.partition("/")[0] in remove]:
+                del files[path]
+            files.update(put)
+        return done
+
+    done = await program(it, work)
+    assert done.content == plain_cid(it, files)
+    assert len((await it.dds(it.home, "stat", done.content))["segments"]) <= 10
+    await it.dds(it.home, "audit", done.content)  # which follows the whole DAG through the rows that the manifest names
+
+
+def test_repeated_blocks_stay_and_small_segments_are_merged(tmp_path):
+    play(repeating, tmp_path)
+
+
+async def commands(world):
+    it, _ = await begin(world)
+    folder = it.users.write({"keep": noise(3 * MIB, 1), "secret": b"secret"}, "diary")
+    new = it.users.write({"new": b"new"}, "local") / "new"
+    patron = await it.users.add("patron", home := stranger(it))
+    assert (await world.pay(patron.account)).ok
+    foreign = await it.dds(home, "put", it.users.write({"a": noise(MIB + 1, 2), "b": b"b"}, "theirs"), "--yes")
+
+    first = await it.dds(it.home, "put --name diary --private --yes", folder)
+    second = await it.dds(it.home, "edit diary --yes --put", f"new={new}", "--link", f"theirs={foreign['content']}")
+    assert first["link"].partition("#")[2] != second["link"].partition("#")[2], "the first link must not open it"
+    await it.dds(it.home, "edit news --public --yes --link a=diary/theirs/b")
+    assert "is private" in await say(it, "edit news --yes --link b=diary/secret", status=2)
+    assert "was private" in await say(it, "edit news --yes --put", f"b={folder / 'secret'}", status=2)
+    assert "not as expected" in await say(it, "edit news --yes --remove a --expected", first["content"], status=2)
+    await it.dds(home, "rm", foreign["content"], "--erase", "--yes")
+
+    await it.dds(it.home, "backup", folder, "--name", "nightly", "--yes")
+    edited = await it.dds(it.home, "edit nightly --yes --remove secret --erase")
+    assert edited["stored"]["reused_bytes"] >= 2 * MIB and edited["erasure"]["gone_by_ms"], edited
+    await it.dds(it.home, "backup", folder, "--name", "nightly", "--yes")
+
+    async def read(client):
+        assert set(await files_of(client, second["link"])) == {"keep", "secret", "new", "theirs/a", "theirs/b"}
+        versions = await client.versions("nightly")
+        assert [len(await files_of(client, "nightly", at=each.at)) for each in versions] == [2, 1, 1]
+
+    await program(it, read)
+
+
+def test_the_command_edits_puts_and_backups_and_publishes_nothing_private(tmp_path):
+    play(commands, tmp_path)

@@ -59,7 +59,7 @@ _AMOUNT: Final = Rule((str, int), "a string or an integer", '"0.5" is in tokens,
 _LIST: Final = Rule((Iterable,), "a list")
 _CHECKED_LATER: Final = Rule((object,), "")
 RULES: Final[dict[str, Rule]] = {
-    **dict.fromkeys(("content", "cid", "within", "address", "expected"), _CONTENT),
+    **dict.fromkeys(("content", "cid", "within", "address"), _CONTENT),
     **dict.fromkeys(("contents", "names"), _SEVERAL),
     **dict.fromkeys(("name", "path", "pattern", "class_name", "dedup", "region", "passphrase", "wait", "after"), _TEXT),
     **dict.fromkeys(("home", "backup", "files"), PATH),
@@ -68,6 +68,7 @@ RULES: Final[dict[str, Rule]] = {
     **dict.fromkeys(("max_cost", "amount"), _AMOUNT),
     **dict.fromkeys(("edges", "stores", "keys", "remove"), _LIST),
     **dict.fromkeys(("source", "options", "at", "since", "until", "term", "over", "exclude", "ttl"), _CHECKED_LATER),
+    "expected": Rule((str,), "a ContentID, as a string", None, lambda value: getattr(value, "content", value)),
     "put": Rule((Mapping,), "a dict of paths and their sources", 'for example put={"posts/a.md": b"text"}'),
     "private": Rule((bool,), "True or False"),
     "out": PATH._replace(hint="to get the bytes, use read() or open()"),

@@ -6,6 +6,7 @@ so the shares of all rows add up to the stripe. Pure arithmetic. Source: docs/sp
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from itertools import accumulate
@@ -15,7 +16,7 @@ from dds.wire.segment import EncodingRecord, IndexEntry
 
 def rows_of(bits: int) -> list[int]:
     """The numbers of the bits that are set, ascending: a segment has at most 4,096 rows."""
-    return [at for at, bit in enumerate(reversed(f"{bits:b}")) if bit == "1"]
+    return [bit.start() for bit in re.finditer("1", f"{bits:b}"[::-1])]
 
 
 def stripe_shares(record: EncodingRecord, used: Iterable[IndexEntry]) -> list[int]:

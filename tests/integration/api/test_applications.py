@@ -103,3 +103,12 @@ def test_a_program_without_logging_prints_no_warning(world):
     code = "import dds, sys; dds.SyncClient(sys.argv[1]).restore(term='6m', at='now', dry_run=True)"
     done = subprocess.run([sys.executable, "-c", code, world.reader], capture_output=True, check=False)
     assert (done.returncode, done.stdout, done.stderr) == (0, b"", b""), done.stderr.decode()
+
+
+def test_an_edit_needs_no_ledger_and_keeps_a_custom_class(world):
+    site = world.owner.publish({"a": PNG, "b": "old"}, "edited", **SMALL)
+    edited = world.owner.edit("edited", put={"c": dds.Linked(f"{site.address}/a")}, remove=["a", "b"], expected=site)
+    assert (edited.address, edited.version, edited.size) == (site.address, 2, len(PNG)) and edited.sent_bytes < MIB
+    assert world.owner.stat(edited).class_name == "custom"
+    with SyncClient(world.reader) as reader:
+        assert reader.read(f"{site.address}/c") == PNG

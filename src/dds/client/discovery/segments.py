@@ -27,7 +27,7 @@ from dds.wire.segment import (
 from dds.wire.signed import open_signed
 
 HOLDERS_PER_INDEX_MAX = 4
-KEPT_RECORDS_MAX = 32
+KEPT_RECORDS_MAX = 256  # an edit looks at each segment of its tree several times
 KEPT_RECORD_BYTES_MAX = 8 * KIB
 
 

@@ -174,8 +174,8 @@ async def _read(client: ClientSession, path: Names, source: bytes | Path | Link,
     return await in_stoppable_thread(LocalSource, partial(build_dag, opened, SourceOptions.of(options)))
 
 
-async def change_tree(origins: Origins, base: Origin | None, size: Size, batch: Sequence[Changes]) -> Tree:
-    """Apply changes of which no two overlap. `size`: of `base`.
+async def change_tree(origins: Origins, base: Origin | None, size: Size | None, batch: Sequence[Changes]) -> Tree:
+    """Apply changes of which no two overlap. `size`: of `base`, if it is known.
 
     Raises:
         RefusedError. InputError: `base` is no folder. As a read.
@@ -183,6 +183,7 @@ async def change_tree(origins: Origins, base: Origin | None, size: Size, batch: 
     root = Folder() if base is None else await Folder.of(Subtree(base, base.root))
     if root is None:
         raise InputError("its newest version is one file, and has no paths", hint="put or publish the new file instead")
+    size = await measure(root) if size is None else size
     for changes in batch:
         try:
             size = size.plus(await _apply(origins, root, changes))

@@ -17,7 +17,7 @@ from dds.client.edits.changes import Changes, Edit, LocalSource, RefusedError, c
 from dds.client.edits.erasing import PathErasure
 from dds.client.edits.origins import Origins
 from dds.client.edits.storing import VersionStore
-from dds.client.edits.targets import Edited, HistoryTarget, OutdatedError, SiteTarget, find_kind
+from dds.client.edits.targets import Base, Edited, HistoryTarget, OutdatedError, SiteTarget, find_kind
 from dds.client.links import Link
 from dds.client.payment.holds import locked
 from dds.client.payment.offers import Confirm, accept
@@ -29,7 +29,7 @@ from dds.client.sites.dropping import LaterRemovals
 from dds.client.write.splice import TINY_BYTES_MAX
 from dds.ledger_client.spending import counting
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import ConflictError, DDSError, LocalError, UnavailableError
+from dds.primitives.errors import ConflictError, DDSError, LocalError, NotEnoughFragments, NotFoundError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.text import printable
 from dds.storage.homes.home import private_directory
@@ -144,15 +144,12 @@ class Editor:
                     each.outcome = outcome
 
     async def _make(self, name: str, batch: Sequence[_Waiting], target: Target, confirm: Confirm) -> Edited:
-        client, now_s, draw = self._client, asyncio.get_running_loop().time, random.SystemRandom().uniform
+        now_s, draw = asyncio.get_running_loop().time, random.SystemRandom().uniform
         for attempt in range(ATTEMPTS_MAX):
             began_s, base = now_s(), await target.newest()
             _require_expected(name, batch[0].expected, base.content)
             try:
-                with closing(Origins(client, self._cache)) as origins:
-                    origin = base.content and await origins.open(base.content, client.keys.key_of, is_version=True)
-                    tree = await change_tree(origins, origin or None, base.size, [each.changes for each in batch])
-                    done = await target.commit(base, tree, confirm)
+                done = await self._attempt(base, [each.changes for each in batch], target, confirm)
             except OutdatedError:
                 took_s = now_s() - began_s
                 if target.abandoned:
@@ -165,6 +162,17 @@ class Editor:
                 self._paused_until_s[name] = now_s() + (now_s() - began_s) * draw(2, 3)
             return done
         raise UnavailableError(f"other writers keep changing {printable(name)}, so nothing was changed", hint="try again")
+
+    async def _attempt(self, base: Base, batch: Sequence[Changes], target: Target, confirm: Confirm) -> Edited:
+        try:
+            with closing(Origins(self._client, self._cache)) as origins:
+                origin = None if base.content is None else await origins.open_version(base.content)
+                return await target.commit(base, await change_tree(origins, origin, base.size, batch), confirm)
+        except (NotFoundError, NotEnoughFragments, RefusedError) as error:
+            is_gone = not isinstance(error, RefusedError) or isinstance(error.error, NotFoundError | NotEnoughFragments)
+            if is_gone and (await target.newest()).content != base.content:  # an erasure has replaced it
+                raise OutdatedError from None
+            raise
 
     @asynccontextmanager
     async def _turn_in_home(self, name: str) -> AsyncIterator[None]:

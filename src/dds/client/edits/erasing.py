@@ -10,15 +10,14 @@ import asyncio
 from collections.abc import Collection, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field, replace
-from functools import partial
 from typing import Final
 
 from msgspec import structs
 
 from dds.client.edits.changes import Changes, RefusedError, Size, change_tree, path_text
 from dds.client.edits.origins import Origins
-from dds.client.edits.storing import Commit, Record, VersionStore
-from dds.client.edits.targets import Edited, HistoryTarget, SiteTarget, only_history
+from dds.client.edits.storing import Record, VersionStore
+from dds.client.edits.targets import Edited, HistoryTarget, SiteTarget, only_history, size_of
 from dds.client.maintenance.compaction.other_homes import for_each
 from dds.client.objects.removal import Erasure
 from dds.client.payment.offers import Confirm
@@ -118,31 +117,31 @@ class PathErasure:
         at = next((at for at, each in enumerate(versions) if each.content == edited.content), 0)
         later = {each.content for each in versions[: at + 1]}  # they may have a path again
         having = await self._having({each.content for each in versions} - later)
+        for old in having:
+            notes = [each.note for each in versions if each.content == old]
+            await self._rewrite(old, size_of(notes[0]), notes)
+        return having
 
-        async def commit(notes: Sequence[VersionNote], content: CID, record: Record) -> None:
+    async def _rewrite(self, content: CID, size: Size | None, notes: Sequence[VersionNote] = ()) -> PutResult:
+        """It keeps the key and the date, since it has nothing that the old one lacks. It is listed together with `notes`."""
+        catalog = self.store.client.catalog
+
+        async def commit(new: CID, record: Record) -> None:
             def add() -> None:
                 record()
-                known = catalog.private_of(content) or catalog.content(content)
+                files, size_bytes, _ = tree.size
                 for note in notes:
-                    catalog.histories.write(content, structs.replace(note, size_bytes=known.size_bytes if known else 0))
+                    catalog.histories.write(new, structs.replace(note, files=files, size_bytes=size_bytes))
 
             await asyncio.to_thread(catalog.database.batch, "recording a version", add)
 
-        for old in having:
-            notes = [each.note for each in versions if each.content == old]
-            await self._rewrite(old, Size(notes[0].files, notes[0].size_bytes), partial(commit, notes))
-        return having
-
-    async def _rewrite(self, content: CID, size: Size, commit: Commit | None = None) -> PutResult:
-        """It keeps the key and the date: it has nothing that the old one lacks."""
-        client = self.store.client
-        with closing(Origins(client, self.store.cache)) as origins:
-            base = await origins.open(content, client.keys.key_of, is_version=True)
+        with closing(Origins(self.store.client, self.store.cache)) as origins:
+            base = await origins.open_version(content)
             try:
                 tree = await change_tree(origins, base, size, [Changes({}, list(self.paths), may_be_absent=True)])
             except RefusedError as refused:
                 raise refused.error from None
-            end = await asyncio.to_thread(client.catalog.terms.end, content)
+            end = await asyncio.to_thread(catalog.terms.end, content)
             options = replace(self.options, until_ms_min=0 if end is None else end.ends_ms)
             salt = b"" if base.envelope is None else base.envelope.salt
             return await self.store.store(tree, options, self.confirm, salt=salt, commit=commit)
@@ -168,7 +167,7 @@ class PathErasure:
         async def look(content: CID) -> None:
             with closing(Origins(client, self.store.cache)) as origins:
                 try:
-                    origin = await origins.open(content, client.keys.key_of, is_version=True)
+                    origin = await origins.open_version(content)
                     root = await Folder.of(Subtree(origin, origin.root))
                     if found := [path for path in self.paths if root is not None and await root.find(path) is not None]:
                         having.append(content)

@@ -188,8 +188,12 @@ class Origins:
     def close(self) -> None:
         self._resolver.close()
 
+    async def open_version(self, content: CID) -> Origin:
+        """With the home's keys. Another home may have stored it just now, so it need not be listed."""
+        return await self.open(content, self._client.keys.key_of, is_version=True)
+
     async def open(self, content: CID, key: Key, *, is_version: bool = False) -> Origin:
-        """`is_version`: another home of this key may have stored it just now. Raises as `ClientSession.open`."""
+        """Raises as `ClientSession.open`."""
         client = self._client
         note, found = await asyncio.to_thread(_recorded, client.catalog, content)
         if found is None and (note is not None or is_version):

@@ -5,6 +5,7 @@ Source: docs/spec/edits.md, "Storing a version" and "Private versions".
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
@@ -31,12 +32,13 @@ from dds.content.nodes import FileNode, parse_node
 from dds.content.private import ROOT_BYTES_MAX, TAIL, Encrypting, encrypted_bytes, entry_name, small_chunks
 from dds.content.reader import EMPTY_BLOCK
 from dds.content.tree_editing import Source, stretches
-from dds.erasure.geometry import Geometry
+from dds.erasure.geometry import CUSTOM_CLASS, HOT_CLASS, Geometry
 from dds.placement.content_type import UNKNOWN
 from dds.placement.policy import Facts
 from dds.primitives.cid import CID, RAW, cid_text, codec_of
 from dds.primitives.errors import FormatError
 from dds.primitives.ids import SegmentID
+from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.daemon_records import Private
 from dds.storage.trees.file_cache import FileCache
 from dds.storage.trees.source_types import BuiltTree
@@ -119,6 +121,8 @@ class VersionStore:
             splice.commit = lambda record: commit(roots[-1], partial(listing, record))
         confirm = informed(confirm, replace(options, private=bool(salt)))
         options = replace(options, private=False, chunker=FASTCDC if salt else options.chunker)
+        if tree.base is not None and tree.base.own is not None:
+            options = await asyncio.to_thread(_in_class_of, client.catalog, tree.base.own.root.cid, options)
         facts = Facts(self.name, "directory", UNKNOWN, splice.new_bytes)
 
         def source_in(geometry: Geometry) -> KeptSource:
@@ -132,6 +136,15 @@ class VersionStore:
         size = tree.size
         link = link_text(stored.content, key)
         return replace(stored, files=size.files, content_bytes=size.content_bytes, link=link, private=bool(salt), notes=notes)
+
+
+def _in_class_of(catalog: Catalog, base: CID, options: PutOptions) -> PutOptions:
+    """A class that the user has chosen stays. A default follows the network."""
+    note, tier = catalog.content(base), catalog.tier(base)
+    if note is None or note.class_name not in (HOT_CLASS, CUSTOM_CLASS):
+        return options
+    k, m = (tier.k, tier.m) if note.class_name == CUSTOM_CLASS else (None, None)
+    return replace(options, class_name=note.class_name, k=k, m=m)
 
 
 async def _public(tree: Tree, reads: LoopReads) -> Splice:

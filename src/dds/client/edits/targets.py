@@ -28,7 +28,7 @@ from dds.client.sites.sites import as_version, begin_publication, publish_versio
 from dds.client.write.continuing import check_name
 from dds.client.write.named_versions import note_version
 from dds.primitives.cid import CID
-from dds.primitives.errors import HeadConflict, InputError, NotFoundError
+from dds.primitives.errors import HeadConflict, InputError, NotFoundError, UnavailableError
 from dds.primitives.text import printable
 from dds.protocol.histories import History, histories_of, name_id
 from dds.protocol.histories import Version as HistoryVersion
@@ -36,6 +36,7 @@ from dds.protocol.references import Role
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.build_home import build_site_of
 from dds.wire import site_history
+from dds.wire.histories import VersionNote
 
 SALT_SEED_BYTES: Final = 32
 
@@ -48,7 +49,7 @@ class Base(NamedTuple):
     """The version that an edit starts from."""
 
     content: CID | None = None
-    size: Size = Size()
+    size: Size | None = None  # None: it must be measured
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +152,7 @@ class HistoryTarget:
         if self.history is None:
             return Base()
         content, note = self.history.newest
-        return Base(content, Size(note.files, note.size_bytes))
+        return Base(content, size_of(note))
 
     async def commit(self, base: Base, tree: Tree, confirm: Confirm) -> Edited:
         """Raises OutdatedError, and as a put and `CatalogSync.sync`."""
@@ -164,7 +165,7 @@ class HistoryTarget:
         if is_same and base.content is not None:
             await self._list(lambda: self._require_newest(None))
             key = client.keys.key_of(old_salt) if old_salt else b""
-            return Edited(base.content, link_text(base.content, key), base.size.content_bytes)
+            return Edited(base.content, link_text(base.content, key), tree.size.content_bytes)
         salt, keeps_key = await asyncio.to_thread(self._choose_salt, old_salt, tree.root.tsize)
 
         async def commit(content: CID, record: Record) -> None:
@@ -235,12 +236,17 @@ def _note_version(
     last_ms = 0 if before is None else before.newest.note.order_ms
     for note in (each for each in histories.notes([content])[content] if each.key not in known):
         after_ms = max(note.after_ms, last_ms) if note.put_ms <= last_ms else note.after_ms
-        histories.write(content, structs.replace(note, files=max(0, size.files), kept_salt=kept_salt, after_ms=after_ms))
+        histories.write(content, structs.replace(note, files=size.files, kept_salt=kept_salt, after_ms=after_ms))
     for earlier, note in () if before is None else before.versions:
         if note.kept_salt not in (b"", kept_salt):  # or removing this version would bring the former key back
             histories.write(earlier, structs.replace(note, kept_salt=b""))
     for setting in catalog.care.kept([] if before is None else [before.newest.content]).values():  # `dds renew --keep`
         catalog.care.keep([content], setting.term)
+
+
+def size_of(note: VersionNote) -> Size | None:
+    """Only a put of a path or an edit counts the files."""
+    return Size(note.files, note.size_bytes) if note.files else None
 
 
 def only_history(catalog: Catalog, name: str) -> History | None:
@@ -268,8 +274,9 @@ async def find_kind(client: ClientSession, name: str, private: bool | None) -> t
     if build_site_of(client.home) and not private:
         return True, False
     has_site, history, is_private = await asyncio.to_thread(look)
+    doubts = list[str]()
     if not has_site:  # the log of posts, or another home, may have a later version
-        await client.refresh_catalog(to_list=True)
+        doubts = await client.refresh_catalog(to_list=True)
         has_site, history, is_private = await asyncio.to_thread(look)
     if not has_site and history is None and private is None and is_site_name(name):
         has_site = bool((await find_site(client, name)).history.versions)
@@ -277,6 +284,8 @@ async def find_kind(client: ClientSession, name: str, private: bool | None) -> t
         hint = "pass --public for the site, or --private for a private history (in Python: private=False or True)"
         raise InputError(f"{name} is the name of a site and of a history", hint=hint)
     if not has_site and history is None and private is None:
+        if doubts:
+            raise UnavailableError(f"cannot tell what {printable(name)} is: {doubts[0]}", hint="try again later")
         hint = "to start a site, pass --public; for a private history, --private (in Python: private=False or True)"
         raise NotFoundError(f"there is no site or history called {printable(name)}", hint=hint)
     if has_site or (private is False and (history is None or is_private)):

@@ -78,12 +78,14 @@ def edit(
     newest = None if expected is None else parse_path(expected).cid if expected else CID(b"")
     allow_degraded, confirm = with_consent(session, yes=yes, allow_degraded=allow_degraded)
     options = PutOptions(term=term, price_max=parse_price_max(max_price), private=private, allow_degraded=allow_degraded)
-    # A name, or the ContentID of an own object, finds its key without the user seeing it.
-    keyed = [path for path, each in sources.items() if isinstance(each, Link) and each.key and private is not False]
 
     async def work(client: ClientSession) -> Edited:
         from dds.client.edits.editor import Editor
 
+        for path, each in sources.items():  # as `dds get` does, it uses the home's keys
+            if isinstance(each, Link) and not each.key and (own := client.catalog.private_of(each.cid)):
+                sources[path] = replace(each, key=client.keys.key_of(own.salt))
+        keyed = [path for path, each in sources.items() if isinstance(each, Link) and each.key and private is not False]
         editor = Editor(client)
         try:
             async with client.read_quoter([], replace(read_prompt(session, yes=yes), is_open_ended=True)).paying():
@@ -101,7 +103,8 @@ def _tell(session: Session, name: str, done: Edited) -> None:
     stored, erasure = done.stored, done.erasure
     data = {"name": name, "content": done.content, "link": done.link, "address": done.address or None, "version": done.version}
     outcome = {"new": stored is not None, "cost": done.cost, "erasure": erasure and fields(erasure), "notes": done.all_notes}
-    session.result({**data, **outcome, "stored": stored and fields(stored)}, done.link, exact=done.link)
+    put = stored and {key: value for key, value in fields(stored).items() if key != "files"}  # a site's are not counted
+    session.result({**data, **outcome, "stored": put}, done.link, exact=done.link)
     what = f"version {done.version} of {name}" if done.address else f"the newest version of {name}"
     if stored is None:
         session.say(f"no new version: {what} is like that already")
@@ -113,5 +116,7 @@ def _tell(session: Session, name: str, done: Edited) -> None:
         session.say(f"its address: {done.address}")
     if erasure is not None and erasure.gone_by_ms:
         session.say(f"earlier versions no longer have it, and nodes delete its bytes by {date_text(erasure.gone_by_ms)}")
+    if erasure is not None and erasure.purge_by_ms:
+        session.say(f"note: that date holds if the daemon or a command runs in this home by {date_text(erasure.purge_by_ms)}")
     for note in (*done.all_notes, *(erasure.staying if erasure else ())):
         session.say(f"note: {note}")
