@@ -95,7 +95,7 @@ def select(path: str, at_ms: int | Span | None = None, *, public: bool = False) 
 
 
 async def removed_objects(client: ClientSession, selection: Selection) -> list[RemovedObject]:
-    """Does not disturb a running server. Raises NoSuchBucket, and as `whole`."""
+    """Does not disturb a running server. Raises UnknownNameError, and as `whole`."""
     async with read_store(client) as state:
         index = whole(state)
         period = await undo_period(client.network)
@@ -223,7 +223,7 @@ async def planning(client: ClientSession, selection: Selection, *, room_bytes: i
     """Plan and quote a restore. That changes nothing, and does not disturb a running server.
 
     Raises:
-        NoSuchBucket. InputError: the account has too little. As `open_store`.
+        UnknownNameError. InputError: the account has too little. As `open_store`.
     """
     async with AsyncExitStack() as stack:
         restore = Restore(client, selection, room_bytes)
