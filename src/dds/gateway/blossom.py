@@ -25,6 +25,7 @@ from dds.gateway.interfaces import Refused
 from dds.gateway.types import UNKNOWN, accepted_type, ending_of, type_by_name
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
 from dds.primitives.errors import DDSError, FormatError
+from dds.primitives.ipns_names import ed25519_public
 from dds.protocol.uploads import Policy, Upload
 from dds.runtime.file_streams import Pieces
 from dds.runtime.proxies import Origin
@@ -89,8 +90,8 @@ class Blossom:
             uploads = await self._keeper.writer()
             if "X-Content-Length" not in request.headers:
                 raise Refusal(411, "this request needs X-Content-Length")
-            await uploads.find(token.key, expected)
-            uploads.check(token.key, _number(request.headers["X-Content-Length"], "X-Content-Length"), expected)
+            await uploads.find(key := await uploads.user_of(token), expected)
+            uploads.check(key, _number(request.headers["X-Content-Length"], "X-Content-Length"), expected)
         _checked_type(uploads.policy, _media_type(request.headers.get("X-Content-Type", "")))
         return web.Response(headers=_FRESH)
 
@@ -142,25 +143,25 @@ class Blossom:
         with as_refusals():
             uploads = await self._keeper.writer()
             _checked_type(uploads.policy, type_)
-            await uploads.find(token.key, expected)
+            await uploads.find(key := await uploads.user_of(token), expected)
             with (
-                uploads.receiving(token.key, size, expected) as against_quotas,
-                self._writes.one(token.key, 0) as against_disk,
+                uploads.receiving(key, size, expected) as against_quotas,
+                self._writes.one(key, 0) as against_disk,
                 uploads.spooling(),
             ):
                 async with spooled(counted(), lambda start: _checked_type(uploads.policy, type_, start), self._spool) as blob:
                     if is_announced and blob.digest != expected:
                         raise Refusal(409, "the body does not have the hash in X-SHA-256")
                     self._check_blob(token, blob.digest)
-                    upload, is_new = await uploads.add(token.key, blob, self._check_served)
+                    upload, is_new = await uploads.add(key, blob, self._check_served)
         return web.json_response(_descriptor(upload, origin), status=201 if is_new else 200, headers=_FRESH)
 
     async def listing(self, request: web.BaseRequest, origin: Origin) -> web.StreamResponse:
         if request.method == "OPTIONS":
             return web.Response(status=204, headers=headers.WRITING_CORS)
         key, fields = request.path.removeprefix("/list/").lower(), fields_of(request.rel_url.raw_query_string)
-        if request.method not in ("GET", "HEAD") or not HEX_32.fullmatch(key):
-            raise Refusal(400, "list a key's blobs with GET /list/KEY, the key in hexadecimal")
+        if request.method not in ("GET", "HEAD") or not (HEX_32.fullmatch(key) or ed25519_public(key)):
+            raise Refusal(400, "list a key's blobs with GET /list/KEY, the key in hexadecimal or as k51…")
         limit = min(_number(fields.get("limit", str(LISTED_MAX)), "limit"), LISTED_MAX)
         dates = {f"{name}_s": _number(fields[name], name) for name in ("since", "until") if name in fields}
         with as_refusals():
@@ -173,7 +174,8 @@ class Blossom:
         token = self._token(request, origin, "delete")
         _check_named(token, digest)
         with as_refusals():
-            await (await self._keeper.writer()).delete(token.key, digest)
+            uploads = await self._keeper.writer()
+            await uploads.delete(await uploads.user_of(token), digest)
         return web.json_response({"deleted": digest}, headers=_FRESH)
 
     def _token(self, request: web.BaseRequest, origin: Origin, verb: str) -> Token:

@@ -313,4 +313,5 @@ def interrupt() -> None:
 
 def on_terminate(loop: AbstractEventLoop, callback: Callable[[], None]) -> None:
     """Call back on the loop when another program asks this one to end."""
-    loop.add_signal_handler(signal.SIGTERM, callback)
+    with suppress(ValueError, RuntimeError):  # only the main thread gets signals
+        loop.add_signal_handler(signal.SIGTERM, callback)

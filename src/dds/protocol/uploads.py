@@ -7,7 +7,8 @@ Source: docs/spec/uploads.md, "Owners".
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
 from itertools import islice, takewhile
@@ -18,13 +19,16 @@ from cachetools import FIFOCache
 from msgspec.structs import replace
 
 from dds.primitives.cid import CID, RAW, cid_from_digest
-from dds.primitives.errors import InputError
+from dds.primitives.errors import DDSError, InputError
+from dds.primitives.foreign_cid import read_spelled_cid
+from dds.primitives.ipns_names import read_key
 from dds.primitives.units import CHUNK_BYTES, GIB, KIB, MIB, human_bytes
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.frames import KeyRange, NotLoaded, require_each, under
 from dds.protocol.buckets.view import View
 from dds.wire.buckets import SETTING
 from dds.wire.codec import decode
+from dds.wire.ipns import open_record
 from dds.wire.labels import CHECK_BYTES, blob_label, labelled_id
 
 R = TypeVar("R", bound=msgspec.Struct)
@@ -60,6 +64,11 @@ REFUSED_KEYS: Final = _keys(_REFUSED)
 OWNED_KEYS: Final = _keys(_OWNED)
 SERVING_KEYS: Final = _keys(_DIGEST, _RECORD, _REFUSED, _TAG, _TOTAL, _USER)  # a gateway reads the others on demand
 USER_KEYS: Final = _keys(_USER, _TOTAL)
+
+
+def keys_for(digests: Iterable[str]) -> list[KeyRange]:
+    """What `Owners.successor` reads."""
+    return [*SERVING_KEYS, *_keys(*(_BLOB + each for each in digests))]
 
 
 class UploadRefused(InputError):
@@ -122,6 +131,7 @@ class Blob(msgspec.Struct, frozen=True, array_like=True):
     is_erased: bool = False  # it has been withdrawn since
     segments: bytes = b""  # that held it then, concatenated
     is_unchecked: bool = False  # a thief may have written the row, so the content may have another SHA-256
+    left_by: str = ""  # a name that pointed to it, and has had another record since
 
 
 class Owned(msgspec.Struct, frozen=True, array_like=True):
@@ -198,6 +208,25 @@ class Owners:
 
     def record(self, name: str) -> KeptRecord | None:
         return self._get(KeptRecord, _RECORD + name)
+
+    def feed(self, name: str) -> str:
+        """The SHA-256 of the blob that a name's record points to, which need not be an upload; or nothing."""
+        with suppress(DDSError):
+            if (kept := self.record(name)) is not None:
+                path = open_record(read_key(name) or b"", kept.raw).path
+                return self.blob_digest(read_spelled_cid(path.removeprefix("/ipfs/").rstrip("/"))[0])
+        return ""
+
+    def successor(self, digest: str) -> tuple[str, str] | None:
+        """For a feed that was replaced, its name and the SHA-256 that is served in its place."""
+        if (blob := self.blob(digest)) is None or not blob.left_by or (feed := self.feed(blob.left_by)) in ("", digest):
+            return None
+        return None if self.is_refused(b"", feed) else (blob.left_by, feed)
+
+    def keys_behind(self, name: str) -> list[str]:
+        """The keys that have the feed of a name without uploads. That is no proof: a name can point to anybody's blob."""
+        feed = self.feed(name) if self.user(name).objects == 1 else ""
+        return [key for key, _ in self.owners_of(feed)] if feed else []
 
     def user(self, key: str) -> User:
         return self._get(User, _USER + key) or User()
@@ -387,6 +416,16 @@ class Changes(Owners):
         self._count(key, -charged_bytes(found.blob.size), -1, in_total=not owners)
         self.deleted += [] if owners else [found.blob]
 
+    def hand_over(self, key: str, name: str, limit: int) -> None:
+        """Give up to `limit` of a key's uploads, and its quota, to a name for which it acts."""
+        if (user := self.user(name)).bytes_max is None:
+            self.set_access(name, user.access, self.user(key).bytes_max)
+            self.set_access(key, self.user(key).access, None)
+        for each in self.listing(key, limit):
+            if self.upload(name, each.digest) is None:
+                self._add_owner(name, each.digest, each.blob, each.uploaded_s)
+            self.delete(key, each.digest)
+
     def set_refused(self, content: CID, *, is_refused: bool) -> None:
         """Refusing an upload, by its ContentID or the raw CID of its SHA-256, also deletes it for all its owners."""
         blob = self.blob(self.blob_digest(content)) if is_refused else None
@@ -416,6 +455,8 @@ class Changes(Owners):
         self.check_access(policy, name)
         grown = record_growth(before := self.record(name), new)
         self.check_room(policy, name, grown, grown)
+        if (left := self.feed(name)) and (blob := self.blob(left)) is not None:
+            self._set(_BLOB + left, replace(blob, left_by=name))
         self._set(_RECORD + name, new)
         self._count(name, grown, int(before is None), in_total=True)
 

@@ -15,10 +15,13 @@ import msgspec
 
 from dds.primitives.errors import FormatError
 from dds.primitives.hashing import sha256
+from dds.primitives.ipns_names import ed25519_key, ed25519_public, key_text
+from dds.primitives.keys import verify
 
 AUTHORIZATION_KIND: Final = 24242
 CLOCK_AHEAD_S_MAX: Final = 300  # of the signer
 HEX_32: Final = re.compile(r"[0-9a-f]{64}")
+NAME_CONSENT: Final = b"dds/uploads-for-name/v1:"  # an IPNS name signs this, followed by a Nostr key in hexadecimal
 _SERVER: Final = re.compile(r"(?:https?://)?(\[[^]]*]|[^:/]*)")  # some clients send a URL
 _SECONDS: Final = re.compile(r"[0-9]{1,15}")
 _BECH32: Final = "qpzry9x8gf2tvdw0s3jn54khce6mua7l"
@@ -44,6 +47,7 @@ class Token:
 
     key: str
     blobs: frozenset[str]
+    name: str = ""  # an IPNS name for which the key may act
 
 
 def open_token(header: str, verb: str, server: str, now_ms: int) -> Token:
@@ -67,7 +71,17 @@ def open_token(header: str, verb: str, server: str, now_ms: int) -> Token:
         raise FormatError("the token is for another server")
     if not _is_signed(event):
         raise FormatError("the token's signature is invalid")
-    return Token(event.pubkey, frozenset(event.values("x")))
+    return Token(event.pubkey, frozenset(event.values("x")), _name_of(event))
+
+
+def _name_of(event: _Event) -> str:
+    match next((tag[1:] for tag in event.tags if tag[:1] == ["ipns"]), None):
+        case [name, signature] if (public := ed25519_public(name)) and re.fullmatch("[0-9a-f]{128}", signature):
+            if verify(public, bytes.fromhex(signature), NAME_CONSENT + event.pubkey.encode()):
+                return key_text(ed25519_key(public))
+        case None:
+            return ""
+    raise FormatError("the tag ipns must hold a name, and that name's signature of the token's key")
 
 
 def read_public_key(text: str) -> str | None:

@@ -21,6 +21,7 @@ from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
 from tests.e2e.devnet_cli import Program
 from tests.integration.gateway.test_uploads import ANYONE, FIRST, SECOND, chunks, digest, gateway
 from tests.support.ledger.ledger_desk import CREATOR
+from tests.support.network.blossom_kit import Person
 from tests.support.network.gateway_kit import Browser
 from tests.support.network.node_sites import home_of
 from tests.support.network.paid_network import paid_network
@@ -105,6 +106,35 @@ async def test_what_is_deleted_or_taken_down_leaves_every_route_and_gateway(tmp_
                 ]
                 assert (await second.upload(SECOND, deleted)).status == 201
                 assert await statuses(restarted, deleted) == await statuses(second, deleted) == {200}
+
+
+async def test_an_address_stands_for_the_uploads_that_it_has_signed_for(tmp_path):
+    old, new, post, strangers = b"old feed", b"new feed", b"post", Person("stranger")
+    async with paid_network(tmp_path, 4) as paid, gateway(paid, "own", replace(ANYONE, is_open=False)) as own:
+
+        async def ask(method, data, tag):
+            path, verb = ("/upload", "upload") if method == "PUT" else (f"/{digest(data)}", "delete")
+            return (await own.ask(method, path, data, **FIRST.token(verb, digest(data), more=(tag,)))).status
+
+        async def listed():
+            return {each["sha256"] for each in json.loads((await own.get(f"/list/{FIRST.name}")).body)}
+
+        assert await own.dds("admit", FIRST.key, f"ipns://{FIRST.name}", SECOND.name) == 0
+        for sequence, feed in enumerate((old, new)):
+            assert (await own.upload(FIRST, feed)).status == 201
+            assert await own.publish(FIRST, FIRST.record(cid_text(cid_of(feed)), sequence)) == 200
+        assert await own.delete(FIRST, old) == 200 and await own.dds("refuse", digest(old)) == 1, "its successor is served"
+
+        assert await own.publish(SECOND, SECOND.record(cid_text(cid_of(new)), 1)) == 200
+        assert await own.dds("block", SECOND.name, "--delete") == 1, "pointing to a blob proves nothing"
+        assert await ask("PUT", post, strangers.name_tag(FIRST.key)) == 403 and await own.listed(FIRST) == [digest(new)]
+
+        assert await ask("PUT", post, FIRST.name_tag()) == 201
+        assert await listed() == {digest(new), digest(post)} and await own.listed(FIRST) == []
+        assert await own.dds("refuse", digest(new), digest(old)) == 0
+        assert await own.dds("block", FIRST.key) == 0 and await ask("PUT", b"more", FIRST.name_tag()) == 403
+        assert await own.dds("admit", FIRST.key) == 0 and await own.dds("block", FIRST.name) == 0
+        assert [await ask(method, post, FIRST.name_tag()) for method in ("PUT", "DELETE")] == [403, 200]
 
 
 async def test_only_own_content_is_served_and_one_visitor_is_limited(tmp_path):

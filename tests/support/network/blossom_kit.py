@@ -33,6 +33,10 @@ class Person:
     def token(self, verb: str, *blobs: str, **fields: Any) -> dict[str, str]:
         return {"Authorization": header_of(self.event(verb, *blobs, **fields))}
 
+    def name_tag(self, key: str = "") -> list[str]:
+        """Lets a Nostr key, by default its own, act for its name."""
+        return ["ipns", self.name, self._signer.sign(f"dds/uploads-for-name/v1:{key or self.key}".encode()).hex()]
+
     def record(self, content: str, sequence: int, lasts_ms: int = YEAR_MS, ttl_s: int = 1) -> bytes:
         return sign_record(self._signer, f"/ipfs/{content}", sequence, ends_ms=int(time.time() * 1000) + lasts_ms, ttl_s=ttl_s)
 

@@ -43,6 +43,9 @@ def test_a_token_opens_in_either_base64(server: str) -> None:
         (USER.event("upload") | {"content": "altered"}, "signature"),
         (USER.event("upload") | {"pubkey": Person("other").key}, "signature"),
         (USER.event("upload") | {"pubkey": "f" * 64}, "signature"),
+        (USER.event("upload", more=(Person("other").name_tag(),)), "that name's signature"),
+        (USER.event("upload", more=(["ipns", USER.name, "zz"],)), "that name's signature"),
+        (USER.event("upload", more=(["ipns"],)), "that name's signature"),
         (USER.event("upload") | {"tags": [[1]]}, "not a Nostr event"),
     ],
 )

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import re
 import time
 from contextlib import suppress
 from functools import partial
@@ -17,12 +18,13 @@ from typing import Final
 
 import msgspec
 
+from dds.client.named_links import find_address
 from dds.client.uploads.store import ROWS_AT_ONCE, Uploads
 from dds.primitives.cid import CID
 from dds.primitives.errors import InputError
 from dds.primitives.ipns_names import ed25519_key, ed25519_public, key_text
 from dds.protocol.buckets.errors import Damaged
-from dds.protocol.uploads import Access, Changes
+from dds.protocol.uploads import Access, Changes, Owners
 from dds.runtime.logs import TOLD
 from dds.storage.disk.fileops import disk_errors, write_atomic
 from dds.storage.homes.home import Home, private_directory
@@ -30,6 +32,7 @@ from dds.wire.nostr import read_public_key
 
 DIRECTORY: Final = "upload-keys"
 ENDING: Final = ".json"
+SHORTENED: Final = re.compile(r"\s*(?:…|\.\.\.)?([0-9a-z]{6})\s*")  # an address as apps show it
 
 
 class Decision(msgspec.Struct, frozen=True):
@@ -45,10 +48,24 @@ def parse_key(text: str) -> str:
     word = text.strip().removeprefix("/ipns/").removeprefix("nostr:")
     if (key := read_public_key(word)) is not None:
         return key
-    if (public := ed25519_public(word)) is not None:
+    if (public := ed25519_public(find_address(word) or word)) is not None:
         return key_text(ed25519_key(public))
     shown = "a secret key" if word.lower().startswith("nsec") else repr(word[:80])
     raise InputError(f"not a user's public key: {shown}", hint="give npub1…, 64 hexadecimal digits, or an IPNS name k51…")
+
+
+def keys_ending(owners: Owners, text: str) -> list[str]:
+    return [key for key, _ in owners.users() if key.endswith(found[1])] if (found := SHORTENED.fullmatch(text)) else []
+
+
+def still_served(owners: Owners, digest: str, *others: str) -> str:
+    """Why taking this blob down, with the others, is not enough, if so."""
+    if (found := owners.successor(digest)) is None or found[1] in others:
+        return ""
+    return (
+        f"{digest} is refused, but {found[0]} had already replaced it with {found[1]}, which is still served and may say the "
+        "same; find that address under Uploads on the gateway's page, and take down what you meant"
+    )
 
 
 class Decisions:

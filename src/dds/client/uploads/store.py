@@ -59,10 +59,12 @@ from dds.protocol.uploads import (
     OWNED_KEYS,
     STORE_NAME,
     TAG_BYTES,
+    Access,
     Blob,
     Changes,
     GatewayFull,
     KeptRecord,
+    NotAdmitted,
     NotOwned,
     Owners,
     Policy,
@@ -84,6 +86,7 @@ from dds.storage.trees.source import compute_cid
 from dds.storage.trees.source_types import BuiltTree
 from dds.wire.ipns import Record
 from dds.wire.labels import blob_label, labelled_id, record_id
+from dds.wire.nostr import Token
 
 T = TypeVar("T")
 ROOM_BYTES: Final = UPLOADS_ROOM_BYTES
@@ -193,6 +196,18 @@ class Uploads:
     async def find(self, key: str, digest: str) -> Upload | None:
         """As `Owners.upload`, but load the rows. In a store with `preload`, `check` and `receiving` need this first."""
         return await self.store.loader.lookup(lambda: self.owners.upload(key, digest)) if digest else None
+
+    async def user_of(self, token: Token) -> str:
+        """A key that acts for a name hands its uploads over, unless that would evade a block or add to the name's own."""
+        if not token.name or (signer := self.owners.user(token.key)).access is Access.BLOCKED:
+            return token.key
+        with suppress(NotAdmitted):  # it can still delete
+            self.owners.check_access(self.policy, token.name)
+            for _ in range(
+                0, signer.objects if self.owners.user(token.name).objects <= 1 else 0, ROWS_AT_ONCE
+            ):  # 1: its record
+                await self.commit(lambda rows: rows.hand_over(token.key, token.name, ROWS_AT_ONCE))
+        return token.name
 
     def check(self, key: str, size: int, digest: str = "") -> int:
         """Check an upload before its body, and return the bytes that it would be charged. Raises UploadRefused."""

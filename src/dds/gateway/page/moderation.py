@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+from contextlib import suppress
 from typing import Final
 
 from dds.client.target_links import exact_item
-from dds.client.uploads.access import Decision, Decisions, parse_key
+from dds.client.uploads.access import Decision, Decisions, keys_ending, parse_key, still_served
 from dds.client.uploads.keeper import Keeper, restore_takedowns, with_rows
 from dds.gateway.interfaces import Refused
 from dds.gateway.page.changes import Consent, Proposal
@@ -22,6 +23,7 @@ from dds.storage.homes.home import Home
 from dds.storage.node_state.denylist import DenylistFile
 
 SHOWN_MAX: Final = 48
+USER_SHOWN_MAX: Final = 256  # enough for a feed of 100 posts with photos
 KEYS_AT_ONCE: Final = 200  # between yields to the event loop
 
 
@@ -39,12 +41,15 @@ class Moderation:
         owners, state = await self._all_owners(), ""
         if not (query := query.strip()):
             found = await _newest(owners)
-        elif query.startswith(("npub", "nostr:")) or owners.user(query.lower()) != owners.user(""):
-            found = [(parse_key(query), each) for each in owners.listing(parse_key(query), SHOWN_MAX)]
+        elif keys := _keys(owners, query):
+            found = _uploads_of(owners, keys)
         else:
             content = _content(query)
             found, blob = owners.owners_of(digest := owners.blob_digest(content))[:SHOWN_MAX], owners.blob(digest)
             state = "taken down" if self._refused(content) else "deleted" if blob and not blob.owners else ""
+            if successor := owners.successor(digest):
+                state = f"replaced. These uploads of {successor[0]} are still served"
+                found += _uploads_of(owners, [successor[0]])
         total, rows = owners.total(), [_row(owners, *each) for each in found]
         return {"uploads": rows, "state": state, "objects": total.objects, "used_bytes": total.used_bytes}
 
@@ -61,6 +66,8 @@ class Moderation:
         await asyncio.to_thread(DenylistFile.of_home(self._home).add, [cid_text(content)], "taken down on the page")
         await self._decide(Decision([], Access.BLOCKED, contents=[content]))
         restore_takedowns(self._home, owners)
+        if blob and (problem := await with_rows(self._keeper, lambda: still_served(owners, owners.blob_digest(content)))):
+            raise InputError(problem)
         return ["It is taken down. Other gateways stop serving it within minutes."]
 
     async def block(self, word: str, consent: Consent, *, deletes: bool) -> list[str]:
@@ -81,11 +88,24 @@ class Moderation:
         await self._keeper.writer()
 
 
+def _keys(owners: Owners, query: str) -> list[str]:
+    """The users that it may mean. A SHA-256 looks like a key."""
+    with suppress(InputError):
+        if owners.user(key := parse_key(query)) != owners.user("") or key != query.lower() or not exact_item(query):
+            return [key]
+    return keys_ending(owners, query)
+
+
+def _uploads_of(owners: Owners, keys: list[str]) -> list[tuple[str, Upload]]:
+    keys = [each for key in keys for each in (key, *owners.keys_behind(key))]
+    return [(key, each) for key in keys for each in owners.listing(key, USER_SHOWN_MAX)]
+
+
 def _content(link: str) -> CID:
     if (item := exact_item(link)) and len(item) == CID_BYTES:
         return CID(item)
     raise InputError(
-        "this is neither the link of an upload nor a user's key", hint="paste a link, a SHA-256, a ContentID or npub1…"
+        "this is neither the link of an upload nor a user's key", hint="paste a link, a SHA-256, a ContentID, npub1… or k51…"
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable, Sequence
 from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -14,13 +15,16 @@ from dds.apps.cli.common.session import Session, progress_on, with_client
 from dds.apps.cli.nodes import node_refuse
 from dds.apps.cli.nodes.node_refuse import ItemsArgument, ListOption, RemoveOption, WhyOption
 from dds.primitives.amounts import parse_size
-from dds.primitives.errors import InputError
+from dds.primitives.cid import CID, RAW, codec_of
+from dds.primitives.errors import DDSError, InputError
 from dds.primitives.text import counted, printable
 from dds.primitives.units import CID_BYTES, human_bytes
 
 if TYPE_CHECKING:
     from dds.client.buckets.repair import RepairReport
     from dds.client.session import ClientSession
+    from dds.protocol.buckets.frames import KeyRange
+    from dds.protocol.uploads import Owners
 
 
 class Uploaders(StrEnum):
@@ -46,7 +50,9 @@ TypesOption = Annotated[
     list[str] | None,
     typer.Option("--allow-type", metavar="TYPE", help="Accept only these media types, as in image/*,video/mp4."),
 ]
-Keys = Annotated[list[str], typer.Argument(metavar="KEY...", help="Nostr public keys (npub or hexadecimal), or IPNS names.")]
+Keys = Annotated[
+    list[str], typer.Argument(metavar="KEY...", help="Nostr public keys (npub or hexadecimal), or addresses (k51…).")
+]
 
 
 def refuse(
@@ -58,8 +64,8 @@ def refuse(
     and keep it stored, use 'dds node refuse'.
     """
     from dds.client.target_links import exact_item
-    from dds.client.uploads.access import Decision, Decisions
-    from dds.protocol.uploads import Access
+    from dds.client.uploads.access import Decision, Decisions, still_served
+    from dds.protocol.uploads import Access, keys_for
 
     node_refuse.refuse(session, items, remove, show, why)
     # Only what the operator has named exactly is erased: a stranger's site or directory can list anybody's upload.
@@ -69,6 +75,37 @@ def refuse(
             session.say("an upload that was erased is served only after it is uploaded again")
         else:
             session.say("a gateway that runs in this home with --uploads saves this on the network, and erases such an upload")
+            digests = [each[-32:].hex() for each in contents if codec_of(CID(each)) == RAW]
+            if digests and _warns(
+                session, keys_for(digests), lambda rows: [still_served(rows, one, *digests) for one in digests]
+            ):
+                raise typer.Exit(1)
+
+
+def _read(session: Session, only: Sequence[KeyRange], look: Callable[[Owners], list[str]]) -> list[str]:
+    """What `look` finds in the records of this home's uploads, if it has any."""
+    from dds.client.uploads.store import read_owners
+    from dds.protocol.references import Role
+    from dds.protocol.uploads import STORE_NAME
+
+    async def work(client: ClientSession) -> list[str]:
+        if not client.catalog.referred(Role.STORE_LOG, STORE_NAME):
+            return []
+        async with read_owners(client, or_without_ledger=True, only=only) as owners:
+            return [*filter(None, look(owners))]
+
+    return with_client(session, work) if session.open_home().catalog_file.exists() else []
+
+
+def _warns(session: Session, only: Sequence[KeyRange], look: Callable[[Owners], list[str]]) -> bool:
+    found = []
+    try:
+        found = _read(session, only, look)
+    except DDSError as error:
+        session.say(f"note: whether that covers all that you meant was not checked: {error.message}")
+    for line in found:
+        session.say(line)
+    return bool(found)
 
 
 def import_blobs(
@@ -127,14 +164,38 @@ def block(
 
 
 def _decide(session: Session, words: list[str], access: str, bytes_max: int | None, *, deletes: bool) -> None:
-    from dds.client.uploads.access import Decision, Decisions, parse_key
+    from dds.client.uploads.access import SHORTENED, Decision, Decisions, parse_key
+    from dds.protocol.buckets.frames import ALL_KEYS
     from dds.protocol.uploads import Access
 
+    def left_out(owners: Owners) -> list[str]:
+        behind = [(name, key) for name in names for key in owners.keys_behind(name) if key not in keys]
+        return [
+            f"left out: {key} has the feed of {name}, but has not signed for it; to include it, give it too"
+            for name, key in behind
+        ]
+
+    words = [_completed(session, word) if SHORTENED.fullmatch(word) else word for word in words]
     keys, home = list(dict.fromkeys(map(parse_key, words))), session.open_home()
     home.client_config()  # fails with its hint if this is not a home
-    Decisions(home).add(Decision(keys, Access(access), bytes_max, deletes))
+    names = [key for key in keys if key.startswith("k")]
+    Decisions(home).add(Decision(keys, Access(access), bytes_max, deletes and not names))
+    is_partial = bool(names) and _warns(session, [ALL_KEYS], left_out)
+    if deletes and names:  # only now, because it drops the records that lead to their feeds
+        Decisions(home).add(Decision(keys, Access(access), bytes_max, deletes))
     session.result({"keys": keys, "access": access}, [f"{access}: {key}" for key in keys])
     session.say(f"this applies only to a gateway that runs in {home.root} with --uploads, within seconds or when it starts")
+    if is_partial and deletes:
+        raise typer.Exit(1)
+
+
+def _completed(session: Session, ending: str) -> str:
+    from dds.client.uploads.access import keys_ending
+    from dds.protocol.uploads import USER_KEYS
+
+    if len(found := _read(session, USER_KEYS, lambda owners: keys_ending(owners, ending))) != 1:
+        raise InputError(f"{counted(len(found), 'key')} end with {ending}", hint="give the whole key, from: dds gateway users")
+    return found[0]
 
 
 def users(session: Session) -> None:

@@ -1,6 +1,7 @@
 // Users' uploads: what visitors are told about them, and the operator's view of them (moderation.py).
 
 const PREVIEW_BYTES_MAX = 20 << 20;
+const TEXT_BYTES_MAX = 4 << 10;
 
 function aboutCard({ name, contact, only_own, uploads: limits }) {
   if (!(name || contact || only_own || limits)) return "";
@@ -17,12 +18,15 @@ function aboutCard({ name, contact, only_own, uploads: limits }) {
 function preview({ sha256, type, size }) {
   const src = `/${sha256}`, [kind] = type.split("/"), plain = el("div", { class: "preview q" }, "No preview");
   if (kind === "video" || kind === "audio") return el("video", { class: "preview", src, controls: "", preload: "none" });
+  if ((kind === "text" || type.startsWith("application/json")) && size <= TEXT_BYTES_MAX) {
+    fetch(src).then(async (response) => response.ok && fill(plain, el("code", null, shown(await response.text())))).catch(() => {});
+  }
   if (kind !== "image" || size > PREVIEW_BYTES_MAX) return plain;
   return el("img", { class: "preview", src, alt: "Preview", loading: "lazy", onerror: ({ target }) => target.replaceWith(plain) });
 }
 
 function uploadCard(upload) {
-  const { sha256, owner } = upload, blob = sha256.slice(0, 12), key = owner.slice(0, 12);
+  const { sha256, owner } = upload, blob = sha256.slice(0, 12), key = owner.startsWith("k") ? owner : owner.slice(0, 12);
   return el("li", { class: "card" }, preview(upload),
     el("div", null, el("a", { href: `/${sha256}`, target: "_blank" }, el("code", null, blob)), `, ${bytesText(upload.size)}`),
     el("div", { class: "q" }, upload.type), el("div", { class: "q" }, timeText(1000 * upload.uploaded)),
@@ -34,7 +38,7 @@ function uploadCard(upload) {
 
 async function drawUploads(place) {
   const query = decoded(location.hash.split("/")[2] ?? ""), list = el("div");
-  const field = el("input", { "aria-label": "Link or key", placeholder: "A link, a SHA-256 or a user's key", value: query, autocomplete: "off", spellcheck: "false" });
+  const field = el("input", { "aria-label": "Link or key", placeholder: "A link, a SHA-256 or a user's key or address", value: query, autocomplete: "off", spellcheck: "false" });
   const find = () => location.assign(`#/uploads/${encodeURIComponent(field.value.trim())}`);
   await keepDrawn(list, CONTENTS_MS, async () => {
     const { uploads: found, state, objects, used_bytes } = await askHome(`blobs?q=${encodeURIComponent(query)}`);
