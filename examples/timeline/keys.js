@@ -1,4 +1,4 @@
-// A user's two keys, from one secret: Nostr's signs uploads, and Ed25519 signs the feed's IPNS record.
+// A user's two keys, from one secret: Ed25519 is the address and signs the feed's IPNS record, and Nostr's signs uploads for it.
 
 export const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
 export const unhex = (text) => Uint8Array.from(text.match(/../g) ?? [], (pair) => parseInt(pair, 16));
@@ -17,9 +17,12 @@ export async function keysOf(secret) {
   const { x } = await crypto.subtle.exportKey("jwk", signer);
   const publicKey = Uint8Array.from(atob(x.replaceAll("-", "+").replaceAll("_", "/")), (char) => char.charCodeAt(0));
   const [scalar, point] = withEvenY(number(await tagged("timeline/uploads", secret)) % N);
+  const name = "k" + BigInt("0x" + NAME_PREFIX + hex(publicKey)).toString(36);
+  const signRecord = async (bytes) => new Uint8Array(await crypto.subtle.sign("Ed25519", signer, bytes));
   return {
-    name: "k" + BigInt("0x" + NAME_PREFIX + hex(publicKey)).toString(36),
-    signRecord: async (bytes) => new Uint8Array(await crypto.subtle.sign("Ed25519", signer, bytes)),
+    name,
+    signRecord,
+    nameTag: ["ipns", name, hex(await signRecord(utf8(`dds/uploads-for-name/v1:${hex(point)}`)))], // the address owns the uploads
     nostrKey: hex(point),
     signEvent: (digest) => schnorr(scalar, point, digest),
   };

@@ -3,6 +3,7 @@
 It follows the guide "Build an app". Screenshots are left in .tools/clients.
 """
 
+import asyncio
 import json
 import re
 import shutil
@@ -16,7 +17,7 @@ from random import Random
 
 import msgspec
 import pytest
-from playwright.async_api import Browser, Page, Route, async_playwright, expect
+from playwright.async_api import Browser, FilePayload, Page, Route, async_playwright, expect
 
 from dds.client.own_node import HISTORY_FILE, load_history
 from dds.devnet.guard import guard
@@ -39,6 +40,33 @@ PHOTO = """<body style="margin:0"><svg viewBox="0 0 80 40"><linearGradient id="s
 <stop offset="1" stop-color="#ffd9a0"/></linearGradient><path d="M0 0h80v40H0z" fill="url(#sky)"/><circle cx="58" cy="21" r="5"
 fill="#fff4d6"/><path d="M0 30l16-16 12 11 9-6 17 12 12-5 14 7v7H0z" fill="#47597e"/><path d="M0 34q20-6 40 0t40-1v7H0z"
 fill="#223a3a"/></svg>"""
+GIF_FRAME = "21f90409140002002c000000000100010000 0202{}0100"  # one pixel, for 200 ms; colour 2 is transparent
+ANIMATION = b"GIF89a%b!\xfe\x08my house\0%b;" % (
+    bytes.fromhex("01000100810000 ff0000 0000ff 000000 000000"),
+    bytes.fromhex("".join(map(GIF_FRAME.format, ("44", "4c", "54")))),
+)
+FRAMES = """async ([bytes, type]) => {
+  const decoder = new ImageDecoder({ data: Uint8Array.from(bytes), type }), frames = [];
+  await Promise.all([decoder.tracks.ready, decoder.completed]);
+  for (let frameIndex = 0; frameIndex < decoder.tracks.selectedTrack.frameCount; frameIndex++) {
+    const { image } = await decoder.decode({ frameIndex }), context = new OffscreenCanvas(1, 1).getContext("2d");
+    context.drawImage(image, 0, 0);
+    const pixel = [...context.getImageData(0, 0, 1, 1).data].map((each) => Math.round(each / 255));
+    frames.push(`${pixel.join("")} ${image.duration}`);
+  }
+  return frames;
+}"""  # of each, the first pixel's RGBA and the microseconds
+EARLIER_FEED = """async (texts) => {
+  const [{ hex, keysOf, utf8 }, { publish, upload }] = await Promise.all([import("./keys.js"), import("./gateway.js")]);
+  const secret = crypto.getRandomValues(new Uint8Array(32)), keys = { ...(await keysOf(secret)), nameTag: ["none"] };
+  const posts = texts.map((text, time) => ({ text, time, photo: "" }));
+  const hash = await upload(keys, utf8(JSON.stringify({ author: "Early", sequence: 0, posts })), "application/json");
+  await publish(keys, hash, 0);
+  localStorage.clear();
+  const sequences = { [keys.name]: 0 };
+  localStorage.timeline = JSON.stringify({ secret: hex(secret), author: "Early", following: [], sequences });
+  return [keys.name, keys.nostrKey, hash];
+}"""  # what the example's first version stored
 
 
 @pytest.fixture(scope="module")
@@ -129,7 +157,7 @@ async def follow(page: Page, address: str) -> None:
     await page.get_by_role("button", name="Follow", exact=True).click()
 
 
-async def post(author: Page, reader: Page, text: str, photo: Path | None = None) -> float:
+async def post(author: Page, reader: Page, text: str, photo: Path | FilePayload | None = None) -> float:
     """Return the seconds from the tap until the reader's page shows it."""
     await author.get_by_label("Text").fill(text)
     await author.get_by_label("Photo").set_input_files(photo or [])
@@ -195,6 +223,116 @@ async def test_a_timeline_outlives_its_gateway(developer: typist.Machine, browse
             await expect(later.get_by_role("alert")).to_contain_text(warning)
             await expect(later.locator("article")).to_have_count(0)
         await later.unroute_all(behavior="ignoreErrors")
+
+
+async def test_a_timeline_keeps_what_users_post_and_not_what_is_taken_down(developer: typist.Machine, browser: Browser) -> None:
+    with gateway(developer.dds, "--uploads", "anyone", "--only-own") as (own, _):
+        for story in two_tabs, pictures, takedowns, earlier_feeds:
+            await story(browser, developer.dds, own, f"{own}{developer.variables['APP']}/")
+
+
+async def texts_are(page: Page, *texts: str) -> None:
+    await expect(page.locator("article p")).to_have_text(list(texts))
+
+
+async def feed_of(page: Page) -> str:
+    asked = "import('./gateway.js').then((gateway) => gateway.resolve(document.getElementById('address').value, -1, 0))"
+    return (await page.evaluate(asked))["hash"]
+
+
+async def moderator(browser: Browser, dds: Program, own: str, query: str) -> Page:
+    page = await visitor(browser, f"{own}/#/uploads/{query}")
+    await page.get_by_label("Token").fill(dds.text("gateway", "token"))
+    await page.get_by_role("button", name="Sign in").click()
+    return page
+
+
+async def two_tabs(browser: Browser, _dds: Program, _own: str, app: str) -> None:
+    first = await visitor(browser, app)
+    await (second := await first.context.new_page()).goto(app)
+    await second.get_by_label("Your name").fill("Second")
+    await first.get_by_label("Your name").fill("First")
+    await first.get_by_role("button", name="Make a key").click()
+    await expect(first.locator("#compose")).to_be_visible()
+    address = await first.locator("#address").input_value()
+    await second.locator("#start").evaluate("(form) => form.requestSubmit()")
+    await expect(second.locator("#compose")).to_be_visible()
+    for tab in first, second:
+        for number in range(2):  # if both tabs waited for all four, no connection would be left for posting
+            await follow(tab, Person(f"{number} in {tab is first}").name)
+    for tab in first, second:
+        await tab.reload()
+        await expect(tab.locator("#address")).to_have_value(address)
+        await expect(tab.locator("#following .row")).to_have_count(4)
+    await asyncio.gather(post(first, second, "From one tab"), post(second, first, "From another"))
+    await first.reload()
+    await expect(first.locator("article")).to_have_count(2)
+
+
+async def pictures(browser: Browser, _dds: Program, _own: str, app: str) -> None:
+    page, canvas = await visitor(browser, app, "Painter"), await browser.new_page()
+    drawing = '<svg xmlns="http://www.w3.org/2000/svg" width="40" height="40"><circle cx="20" cy="20" r="9"/></svg>'
+    await canvas.set_content(drawing)
+    for type_, data, frames in (
+        ("image/png", await canvas.locator("svg").screenshot(omit_background=True), ["0000"]),
+        ("image/svg+xml", drawing.encode(), ["0000"]),
+        ("image/gif", ANIMATION, ["1001 200000", "0011 200000", "0000 200000"]),
+    ):
+        async with page.expect_request(lambda each: each.headers.get("content-type", "").startswith("image/")) as sent:
+            await post(page, page, type_, {"name": "picture", "mimeType": type_.replace("gif", "png"), "buffer": data})
+        request = await sent.value
+        found = await page.evaluate(FRAMES, [list(request.post_data_buffer), request.headers["content-type"]])
+        assert [each[: len(frames[0])] for each in found] == frames and b"my house" not in request.post_data_buffer
+
+
+async def takedowns(browser: Browser, dds: Program, own: str, app: str) -> None:
+    author, reader = await visitor(browser, app, "Rude"), await visitor(browser, app)
+    await follow(reader, address := await author.locator("#address").input_value())
+    await post(author, reader, "An insult")
+    replaced = await feed_of(author)
+    await post(author, reader, "Harmless")
+    assert dds.attempt("gateway", "refuse", replaced) == 1
+    page = await moderator(browser, dds, own, address)
+    await page.locator(".uploads li").filter(has_text="An insult").get_by_role("button", name="Take down").click()
+    await page.get_by_role("dialog").get_by_role("button", name="Take down").click()
+    await expect(page.get_by_role("dialog")).to_contain_text("It is taken down")
+    await author.reload()
+    await post(author, reader, "Sorry")
+    for each in author, reader:
+        await texts_are(each, "Sorry", "Harmless")
+    dds.run("gateway", "refuse", await reader.get_by_role("link", name="Link").first.get_attribute("href"))
+    await reader.reload()
+    await texts_are(reader, "Harmless")
+    dds.run("gateway", "refuse", await feed_of(author))
+    await post(author, reader, "Afresh")
+    await texts_are(reader, "Afresh")
+
+    link = await reader.get_by_role("link", name="Link").get_attribute("href")
+    dds.run("gateway", "block", f"…{address[-6:]}", "--delete")
+    await author.get_by_label("Text").fill("Blocked")
+    await author.get_by_role("button", name="Post").click()
+    await expect(author.get_by_role("alert")).to_contain_text("does not accept uploads")
+    assert (await page.request.get(link)).status == 404
+    dds.run("gateway", "admit", address)
+    await post(author, reader, "Admitted")
+    await texts_are(reader, "Admitted")
+
+
+async def earlier_feeds(browser: Browser, dds: Program, own: str, app: str) -> None:
+    author, reader = await visitor(browser, app), await visitor(browser, app)
+    for is_taken_down in False, True:
+        address, key, feed = await author.evaluate(EARLIER_FEED, ["Older", "Newer"])
+        await follow(reader, address)
+        await texts_are(reader, "Newer", "Older")
+        await expect((await moderator(browser, dds, own, address)).locator(".uploads li")).to_contain_text(key[:12])
+        if is_taken_down:
+            dds.run("gateway", "refuse", feed)
+        await author.reload()
+        await expect(author.locator("#address")).to_have_value(address)
+        await expect(author.get_by_role("link", name="Link")).to_have_count(0 if is_taken_down else 2)
+        await post(author, reader, "Today")
+        await texts_are(reader, "Today", *(() if is_taken_down else ("Newer", "Older")))
+        await reader.locator("#following button").dispatch_event("click")
 
 
 async def test_an_operator_finds_an_upload_by_its_link_and_takes_it_down(developer: typist.Machine, browser: Browser) -> None:

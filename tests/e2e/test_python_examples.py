@@ -72,8 +72,9 @@ def run_examples(page, developer, directory, *arguments):
 
 def post_a_photo(address, user, photo):
     """What examples/timeline sends."""
-    feed = json.dumps({"author": "", "posts": [{"text": "A lake", "photo": sha256(photo).hexdigest()}]}).encode()
-    requests = [("/upload", blob, user.token("upload", sha256(blob).hexdigest())) for blob in (photo, feed)]
+    post = json.dumps({"text": "A lake", "photo": sha256(photo).hexdigest()}).encode()
+    feed = json.dumps({"author": "", "entries": [{"hash": sha256(post).hexdigest()}]}).encode()
+    requests = [("/upload", blob, user.token("upload", sha256(blob).hexdigest())) for blob in (photo, post, feed)]
     requests.append((f"/routing/v1/ipns/{user.name}", user.record(cid_text(cid_of(feed)), 1), {}))
     direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     for path, body, headers in requests:
