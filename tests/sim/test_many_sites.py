@@ -3,6 +3,8 @@
 import asyncio
 from unittest.mock import patch
 
+import pytest
+
 from dds import Client
 from dds.client.objects.restore_points import RestorePoints
 from dds.client.replicated.heads.keys import PublicHead, derive_key
@@ -15,6 +17,7 @@ from dds.wire.heads import SEQUENCE_MAX
 from dds.wire.ipns import sign_record
 from dds.wire.site_history import Delegation, History
 from tests.sim.test_carrying_over import begin
+from tests.sim.test_finding_keys import roll_back
 from tests.sim.test_protected_sites import publish, shown
 from tests.sim.test_restore import now
 from tests.sim.test_working_keys import files_with, protect
@@ -73,7 +76,7 @@ def test_sites_that_start_at_once_get_one_address_each_and_outlast_a_revocation(
     play(many_sites, tmp_path)
 
 
-async def a_thief_starts_sites(world):
+async def a_thief_starts_sites(world, is_rolled_back):
     it, _ = await begin(world, 3)
     root = it.home.home.identity()
     backup = await protect(it)
@@ -102,9 +105,12 @@ async def a_thief_starts_sites(world):
         sites = {name: await publish(it, name, name=name) for name in ("spare", "early")}
         assert not files_with(signers[sites["early"]["address"]].seed, it.home.home.root)
         since = await now(world)
+        snapshot = world.snapshot(world.ledger)
         sites["later"] = await publish(it, "later", name="later")
         blocked = await publish(it, "blocked", name="blocked")
     await in_session(it, block)
+    if is_rolled_back:  # only an unverified catalog has the later labels
+        await roll_back(world, snapshot)
     it.home = world.new_host("new-laptop")
     said = str(await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes"))
     assert "only those that are yours: later'" in said and "blocked is left out" in said
@@ -113,5 +119,6 @@ async def a_thief_starts_sites(world):
     assert await shown(it, await publish(it, "mine", name="blocked")) == "mine"
 
 
-def test_a_revocation_names_the_addresses_that_a_thief_may_control_and_keeps_the_others(tmp_path):
-    play(a_thief_starts_sites, tmp_path)
+@pytest.mark.parametrize("is_rolled_back", [False, True])
+def test_a_revocation_names_the_addresses_that_a_thief_may_control_and_keeps_the_others(tmp_path, is_rolled_back):
+    play(a_thief_starts_sites, tmp_path, is_rolled_back)

@@ -6,6 +6,8 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import batched
+from typing import Final
 
 from msgspec import structs
 
@@ -35,10 +37,13 @@ from dds.protocol.catalog import with_references
 from dds.protocol.references import ADDRESS_PREFIX, address_of
 from dds.protocol.replacement import paying
 from dds.protocol.terms import paid_until_ms
+from dds.runtime.tasks import gather_all
 from dds.storage.client_state.sync_state import SyncState
 from dds.wire.catalog import Entry, Tombstone
 from dds.wire.heads import ANCHOR_BYTES, SEQUENCE_MAX
 from dds.wire.site_history import History
+
+SITES_AT_ONCE: Final = 16  # each waits for several blocks
 
 
 async def quote_sites(succession: Succession, *, is_finished: bool = False) -> None:
@@ -111,8 +116,8 @@ async def _is_lost(succession: Succession, name: str, label: str) -> bool:
 
 
 async def hand_over(handovers: Sequence[Handover]) -> None:
-    for each in handovers:
-        await each.attempt(each.run)
+    for some in batched(handovers, SITES_AT_ONCE, strict=False):
+        await gather_all([each.attempt(each.run) for each in some])
 
 
 @dataclass(slots=True)
