@@ -225,14 +225,14 @@ class Erasures(Objects):
             if who:
                 raise Violation(f"a day after its erasure, {cid_text(content)} is served by {' and '.join(who)}")
         is_on_time = not any(len(each) > 24 for each in world.skipped_epochs) and await self._uploads.purge_fully()
-        await self._purge_at_last(erased)
-        for each in erased:
-            if is_on_time and each.user.is_tidy:
-                await self._check_disks(each)
+        searched = [each for each in erased if is_on_time and each.user.is_tidy]
+        await self._purge_at_last(searched)
+        for each in searched:
+            await self._check_disks(each)
 
     async def _purge_at_last(self, erased: list[_Erased]) -> None:
         """Do no more than the results ask for: one command in each home, as late as they allow."""
-        world, asked = self._world, [each.purge for each in erased if each.purge and each.purge[0] in each.user.homes]
+        world, asked = self._world, [each.purge for each in erased if each.purge]
         while asked and (left_s := (min(by_ms for _, by_ms in asked) - world.now_ms()) / 1000) > HOUR_S:
             await world.leap(min(left_s - HOUR_S / 2, DAY_S))
         for home in dict.fromkeys(home for home, _ in asked):

@@ -106,11 +106,8 @@ class Compaction:
         catalog, account, late_ms = self.catalog, self.network.key.public, self.network.now_ms() + PURGE_WITHIN_MS
         books = await read_books(self.ledger, account, sorted(segments), self.network.now_ms)
         is_shared, funds = await asyncio.to_thread(shares_catalog, catalog), await self.ledger.find(ACCOUNTS, account)
-        if (
-            funds is None
-            or funds.balance <= unused_rent(books, segments)
-            or await asyncio.to_thread(damaged_copies, catalog.path)
-        ):
+        damaged = await asyncio.to_thread(damaged_copies, catalog.path)
+        if damaged or funds is None or funds.balance <= unused_rent(books, segments):
             return set(segments)
         if not is_shared and await self._count_unknown(books) > 0:
             return set(segments)
