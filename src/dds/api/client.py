@@ -86,8 +86,8 @@ class Client(Storing):
         `restore` undoes that during the notice period, usually two weeks. Content that is also a version of a site or a
         user's upload stays stored for them, unless `force` is set. The result says if others keep it online. What it shared is
         repacked if that saves more than it costs, and costs at most `max_cost`. `erase` also purges it, even if it was removed
-        earlier, and the result says by when its bytes leave the disks. Content that was put under several names loses all, or
-        only `name`.
+        earlier: usually an hour later, within unattended_limit. The result says by when its bytes leave the disks. Content that
+        was put under several names loses all, or only `name`.
         An erasure also takes names, sites and links, and covers their removed versions. A history's name takes `at` for one
         version, or `all_versions`; only the erasure of a sole version needs neither.
 

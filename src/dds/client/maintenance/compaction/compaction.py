@@ -50,6 +50,7 @@ from dds.client.transfer.manifest import require_enough, spread_manifest
 from dds.ledger.records import ACCOUNTS, CONTRACTS, SEGMENTS, Course
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.outage import surviving_outages
+from dds.ledger_client.unattended import Unattended
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
@@ -106,8 +107,8 @@ class Compaction:
         catalog, account, late_ms = self.catalog, self.network.key.public, self.network.now_ms() + PURGE_WITHIN_MS
         books = await read_books(self.ledger, account, sorted(segments), self.network.now_ms)
         is_shared, funds = await asyncio.to_thread(shares_catalog, catalog), await self.ledger.find(ACCOUNTS, account)
-        damaged = await asyncio.to_thread(damaged_copies, catalog.path)
-        if damaged or funds is None or funds.balance <= unused_rent(books, segments):
+        spendable = min(0 if funds is None else funds.balance, await Unattended(catalog.path, "purging removed data").left())
+        if spendable <= unused_rent(books, segments) or await asyncio.to_thread(lambda: bool(damaged_copies(catalog.path))):
             return set(segments)
         if not is_shared and await self._count_unknown(books) > 0:
             return set(segments)
