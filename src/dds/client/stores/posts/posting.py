@@ -214,6 +214,8 @@ class Posting:
         earlier = self._catalog.posts.get(post.content)
         notes = renaming_notes(self._catalog, post.content, post.entry.name) if earlier and puts(post.references) else []
         self._catalog.posts.add(post.row)
+        if earlier is not None:
+            self._posts.forget_replay()
         if (entry := post.entry).history:
             self._posts.note_privates([post])
             note_version(self._catalog, post.content, entry.history, entry.name, entry.put_ms)

@@ -110,6 +110,10 @@ class Posts:
         self._replayed = None if found.gaps else held, self._network.now_ms()
         return [f"{_missing(found.gaps, known)}; {GAP_HINT}"] if found.gaps else []
 
+    def forget_replay(self) -> None:
+        """Make the next refresh read the log: only that merges the records of one post exactly."""
+        self._replayed = None, 0
+
     async def _is_current(self) -> bool:
         """Whether only this session has written to the log since it has read it."""
         held, read_ms = self._replayed
