@@ -172,7 +172,7 @@ async def logs_follow_the_nodes(world):
     await blog.serve("gateway", POST_BYTES)
     await blog.serve("S3", POST_BYTES)
 
-    await world.pass_epochs(26)
+    await blog.v.disasters.lose(world.nodes[0])
     await blog.maintain()
     assert blog.logs() == [(1, 2)] * 3, "no node is left for a repair"
     await blog.serve("gateway", POST_BYTES)
