@@ -65,7 +65,7 @@ class Silence:
             if not is_suspected and waited_s >= self._wait_s(LATE_S):
                 is_suspected = True
                 self.suspect(late, waited_s)
-            is_vain = all(self.has_lasted(node, local_s) for node in late)
+            is_vain = all(self.has_lasted(node, max(local_s, SILENT_S)) for node in late)
             if waited_s >= self._wait_s(GRACE_S if is_vain else local_s):
                 return
             await asyncio.wait(running, timeout=GRACE_S, return_when=asyncio.FIRST_COMPLETED)

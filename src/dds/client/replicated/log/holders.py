@@ -412,6 +412,7 @@ class Holders:
                 node, LOG_PATH + query.text, sent, FullLogReply, max_bytes=MESSAGE_BYTES_MAX, timeout_s=timeout_s
             )
         except DDSError as error:
-            self._network.connections.silence.failed(node, error)
+            if not self._own:
+                self._network.connections.silence.failed(node, error)
             log.debug("node %s does not serve a log: %s", id_text(node), error.message)
             return None
