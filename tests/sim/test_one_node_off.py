@@ -172,13 +172,15 @@ async def logs_follow_the_nodes(world):
     await blog.serve("gateway", POST_BYTES)
     await blog.serve("S3", POST_BYTES)
 
-    await blog.v.disasters.lose(world.nodes[0])
+    await world.start(world.nodes[0]).started()
+    await blog.v.dds(world.nodes[0], "node leave", "--no-wait", "--yes")
+    await world.pass_epochs(1, awake_s=10)
     await blog.maintain()
-    assert blog.logs() == [(1, 2)] * 3, "no node is left for a repair"
+    assert blog.logs() == [(1, 2)] * 3, "no node is left to succeed it"
     await blog.serve("gateway", POST_BYTES)
     assert not await blog.v.buckets.check(blog.v.buckets.server) and not await blog.uploads.check(blog.v.home)
     blog.v.ledger.check_sums()
 
 
-def test_a_log_gains_a_fourth_holder_when_a_node_returns_and_drops_it_when_one_is_lost(tmp_path):
+def test_a_log_gains_a_fourth_holder_when_a_node_returns_and_drops_it_when_one_leaves(tmp_path):
     play(logs_follow_the_nodes, tmp_path)
