@@ -30,7 +30,7 @@ from harness.sim.tester.outcomes import rarely_successful
 from harness.sim.tester.paid_reads import PAID_READ
 from harness.sim.tester.pool import play_seeds
 from harness.sim.tester.preludes.table import PRELUDES
-from harness.sim.tester.seeds import BACKUPS, FAULTS, FEATURES, MORE_FAULTS, MORE_FEATURES, SMALL_FRAMES, Options
+from harness.sim.tester.seeds import BACKUPS, EDITS, FAULTS, FEATURES, MORE_FAULTS, MORE_FEATURES, SMALL_FRAMES, Options
 from harness.sim.tester.stories import STORIES
 from harness.sim.tester.theft.story import THEFT
 from harness.sim.tester.volunteers import CHORES
@@ -88,7 +88,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--feature",
         action="append",
-        choices=[*FEATURES, *MORE_FEATURES, BACKUPS, SMALL_FRAMES],
+        choices=[*FEATURES, *MORE_FEATURES, BACKUPS, EDITS, SMALL_FRAMES],
         default=[],
         help="use these features in every run",
     )

@@ -26,6 +26,7 @@ from harness.sim.tester.seeds import (
     Options,
     backup_story_of,
     has_backups,
+    has_edits,
     is_protected,
     plan_of,
     prelude_of,
@@ -191,6 +192,16 @@ def test_200_seeds_have_each_story_of_backups_with_and_without_a_working_key():
     drawn = Counter(is_protected(seed, Options()) for seed in seeds)
     assert min(drawn[True], drawn[False]) >= 20
     assert len({(backup_story_of(seed), is_protected(seed, Options())) for seed in seeds}) == 2 * len(BACKUP_STORIES)
+
+
+def test_edits_outlast_their_homes():
+    done = sim("--seed", "1", "--nodes", "4", "--fault", "homes", "--feature", "edits", "--steps", "4")
+    assert done.returncode == exits.OK and "edited versions read back" in done.stdout, done.stdout + done.stderr
+
+
+def test_200_seeds_have_edits_with_each_theme_with_and_without_a_working_key():
+    seeds = [seed for seed in range(200) if has_edits(seed, Options())]
+    assert len({(plan_of(seed, Options()).theme, is_protected(seed, Options())) for seed in seeds}) == 2 * len(THEMES)
 
 
 def noons(source, policy, *days):

@@ -65,6 +65,7 @@ class Deletions:
                 shown = [content for content, files in site.versions.items() if site.shows.allowed() == [files]]
                 if len(shown) == 1 and site.is_promised(now_ms):
                     due[shown[0]] = f"the site {site.name}"
+            due |= {content: tree.name for tree in promises.due_trees(now_ms) for content in tree.kept()}
             for content, name in due.items():
                 copies = self._payments.copies(content)
                 if any(segment in copy for copy in copies) and not any(copy <= books.segments.keys() for copy in copies):

@@ -47,7 +47,7 @@ WORK_S: Final = 20.0  # for a sweep, a repack or a relay after a leap
 
 
 @dataclass(frozen=True, slots=True)
-class _Erased:
+class Erased:
     user: User
     content: CID
     data: bytes
@@ -60,7 +60,7 @@ class Erasures(Objects):
 
     def __init__(self, users: Users, faults: Faults, uploads: Uploads) -> None:
         super().__init__(users)
-        self._faults, self._uploads, self._erased = faults, uploads, list[_Erased]()
+        self._faults, self._uploads, self._erased = faults, uploads, list[Erased]()
         self._caches: list[Host] = []  # an edge and a stranger's gateway
         self._gateway: _Gateway | None = None
 
@@ -108,16 +108,16 @@ class Erasures(Objects):
         blobs = [self._random.randbytes(self._random.choice((POST_BYTES, LARGE_BYTES[0]))) for _ in range(4)]
         await asyncio.gather(*(uploads.upload_blob(KEYS[0], each) for each in blobs))
         digest, promised = sha256(data := blobs[-1]).hex(), user.promises.uploads
-        await self._cache(cid_of(data))
+        await self.cache(cid_of(data))
         is_deleted = await (
             uploads.take_down(digest) if self._random.random() < 1 / 2 else uploads.delete_blob(KEYS[0], digest)
         )
         del promised.blobs[digest], promised.owners[KEYS[0], digest]
         if is_deleted and await uploads.sweep_fully():
-            self._note(_Erased(user, cid_of(data), data, gone_by_ms(self._world.now_ms(), Params().grace_ms)))
+            self.note(Erased(user, cid_of(data), data, gone_by_ms(self._world.now_ms(), Params().grace_ms)))
 
     async def erase(self, user: User, home: Host, content: CID, data: bytes) -> None:
-        await self._cache(content)
+        await self.cache(content)
         if self._random.random() < 1 / 3:
             await self._faults.outage()
         if self._random.random() < 1 / 4:
@@ -125,7 +125,7 @@ class Erasures(Objects):
         answer = await self._users.dds(home, "rm", cid_text(content), "--erase", "--yes")
         if answer.ok and (date_ms := answer.results[0]["gone_by_ms"]):
             by_ms = answer.results[0]["purge_by_ms"]
-            self._note(_Erased(user, content, data, date_ms, (home, by_ms) if by_ms else None))
+            self.note(Erased(user, content, data, date_ms, (home, by_ms) if by_ms else None))
             if UNSYNCHRONIZED in answer.stderr:
                 del user.promises.erasures[cid_text(content)]
 
@@ -156,13 +156,13 @@ class Erasures(Objects):
             reader.process.end()
         return True
 
-    def _note(self, erased: _Erased) -> None:
+    def note(self, erased: Erased) -> None:
         self._erased.append(erased)
         erased.user.promises.erasures[cid_text(erased.content)] = self._world.now_ms()
 
     # -- readers ------------------------------------------------------------------------------------------------------------
 
-    async def _cache(self, content: CID) -> None:
+    async def cache(self, content: CID) -> None:
         world = self._world
         if not self._caches:
             edge, home = self._caches = [world.new_host("edge"), world.new_host("public-gateway")]
@@ -230,7 +230,7 @@ class Erasures(Objects):
             if is_on_time and each.user.is_tidy:
                 await self._check_disks(each)
 
-    async def _purge_at_last(self, erased: list[_Erased]) -> None:
+    async def _purge_at_last(self, erased: list[Erased]) -> None:
         """Do no more than the results ask for: one command in each home, as late as they allow."""
         world, asked = self._world, [each.purge for each in erased if each.purge and each.purge[0] in each.user.homes]
         while asked and (left_s := (min(by_ms for _, by_ms in asked) - world.now_ms()) / 1000) > HOUR_S:
@@ -238,7 +238,7 @@ class Erasures(Objects):
         for home in dict.fromkeys(home for home, _ in asked):
             await world.dds(home, "list")
 
-    async def _check_disks(self, erased: _Erased) -> None:
+    async def _check_disks(self, erased: Erased) -> None:
         world, data = self._world, erased.data
         while (left_s := (erased.gone_by_ms - world.now_ms()) / 1000) > 0:
             await world.leap(left_s - DAY_S if 2 * DAY_S < left_s < REWRITE_MS / 1000 - DAY_S else min(left_s, DAY_S))

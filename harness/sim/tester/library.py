@@ -6,10 +6,12 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import datetime
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final
 
 from dds.api.client import Client
+from dds.api.editing import EditSource, Linked
 from dds.api.incoming import Source
 from dds.api.results import Erased, Stored
 from dds.apps.cli.common import exits
@@ -37,14 +39,35 @@ class Library:
         calls: dict[str, Callable[..., Awaitable[object]]] = {
             "put": self._put, "publish": _publish, "renew": _renew, "rm": _remove, "compact": _compact,
         }  # fmt: skip
+        if command == "edit" and "--max-price" not in words:
+            return self.edit_together(home, [words])
         if command not in calls or (parsed := _parse(words)) is None:
             return None
         if command == "rm" and any(str(each).startswith(OWN_NAMES) for each in words):
             return None
 
+        async def work(client: Client) -> None:
+            print(json.dumps(await calls[command](client, *parsed[0], **parsed[1])))
+
+        return self._begin(home, command, words, work)
+
+    def edit_together(self, home: Host, edits: Sequence[Sequence[object]]) -> Program:
+        """Each edit prints its result as soon as it has one, with its position in `at`. It fails as the first that fails."""
+
+        async def one(client: Client, at: int) -> None:
+            print(json.dumps({"at": at, **await _edit(client, *map(str, edits[at]))}))
+
+        async def work(client: Client) -> None:
+            for error in await asyncio.gather(*(one(client, at) for at in range(len(edits))), return_exceptions=True):
+                if error is not None:
+                    raise error
+
+        return self._begin(home, "edit", [word for each in edits for word in each], work)
+
+    def _begin(self, home: Host, command: str, words: Sequence[object], work: Callable[[Client], Awaitable[None]]) -> Program:
         async def call() -> None:
             async with Client(home.home.root) as client:
-                print(json.dumps(await calls[command](client, *parsed[0], **parsed[1])))
+                await work(client)
 
         def main(ready: Callable[[], None]) -> int:
             try:
@@ -94,13 +117,37 @@ def _in_memory(path: Path) -> Source:
     return {each.relative_to(path).as_posix(): each.read_bytes() for each in entries if each.is_file()}
 
 
+async def _edit(client: Client, name: str, *words: str) -> dict[str, object]:
+    """Files of even size are given as bytes."""
+    put, remove, options = dict[str, EditSource](), list[str](), dict[str, Any]()
+    for option, value in pairwise(words):
+        path, _, source = value.partition("=")
+        if option == "--put":
+            file = Path(source)
+            put[path] = file.read_bytes() if file.is_file() and file.stat().st_size % 2 == 0 else file
+        elif option == "--link":
+            put[path] = Linked(source)
+        elif option == "--remove":
+            remove.append(value)
+        elif option in ("--term", "--expected"):
+            options[option.removeprefix("--")] = value
+    private = "--private" in words or (False if "--public" in words else None)
+    done = await client.edit(
+        name, put=put, remove=remove, erase="--erase" in words, private=private, max_cost=ANY_COST, **options
+    )
+    return {"content": done.content, "link": done.link, "address": done.address, "erasure": _erased(done.erased)}
+
+
 async def _renew(client: Client, content: str, term: str) -> object:
     rows = await client.renew(content, term=term, max_cost=ANY_COST)
     return {"contents": [{"content": row.content, "after_ms": _ms(row.paid_until), "problem": row.problem} for row in rows]}
 
 
 async def _remove(client: Client, content: str, *, erase: bool = False) -> object:
-    erased = await client.remove(content, erase=erase)
+    return _erased(await client.remove(content, erase=erase))
+
+
+def _erased(erased: object) -> object:
     return {"gone_by_ms": _ms(erased.gone_by), "purge_by_ms": _ms(erased.purge_by)} if isinstance(erased, Erased) else None
 
 

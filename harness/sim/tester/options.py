@@ -28,6 +28,7 @@ OPTIONS: Final[Mapping[str, Sequence[tuple[str, ...]]]] = {
         ("--no-preserve-mode",),
         ("--preserve-mtime",),
     ),
+    "edit": (HIGH_PRICE,),
     "share": (HIGH_PRICE,),
     "import": (HIGH_PRICE, LONG_TERM, ("--dedup", "off"), ("--partial",)),
     "recover": (LONG_TERM,),

@@ -6,7 +6,7 @@ has a body. A write that was not acknowledged may take effect at any time, or ne
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import count
 from math import inf
@@ -17,6 +17,8 @@ Files = Mapping[str, bytes]  # by path; a single file has the path ""
 SLACK_MS: Final = 2 * 3_600_000  # dates are whole epochs, and checking takes time
 OWN_NAMES: Final = ("file-", "photo-")  # begin the names that only one put has
 RECOVERED_MS: Final = 9 * 24 * 3_600_000  # less than any term that the tester pays for
+EDITED_SITE: Final = "feed"  # begins the names of edited sites
+SITE_VERSIONS: Final = 10  # that a site keeps by default
 
 _order = count(1)  # orders the starts and ends of all operations
 
@@ -123,6 +125,61 @@ class Site(Dated):
 
 
 @dataclass(eq=False)
+class Edit:
+    mark: str  # the path of a file that only this edit adds
+    changes: dict[str, Files | None]  # by path; None removes it
+    links: dict[str, str] = field(default_factory=dict)  # by path: the stored content that has those files
+    expected: str | None = None
+    erases: bool = False
+    began: float = inf
+    ended: float = inf  # when it was acknowledged
+    is_refused: bool = False  # and has said that nothing was changed
+    content: str = ""
+    link: str = ""
+
+
+@dataclass(eq=False)
+class Tree(Dated):
+    """An edited site or history. All its versions are promised for the term of the first."""
+
+    name: str = ""
+    term: str = ""
+    address: str = ""
+    is_private: bool = False
+    edits: list[Edit] = field(default_factory=list)
+    erased: dict[str, str] = field(default_factory=dict)  # paths whose erasure has begun -> a version that had them
+
+    @property
+    def is_site(self) -> bool:
+        return self.name.startswith(EDITED_SITE)
+
+    def begin(self, edit: Edit) -> None:
+        edit.began = instant()
+        self.edits.append(edit)
+
+    def acknowledged(self) -> list[Edit]:
+        return sorted((each for each in self.edits if each.ended < inf), key=lambda each: each.ended)
+
+    def lacking(self, paths: Container[str], before: float) -> str:
+        """Return the mark of an edit that was acknowledged before that instant, and is not among the paths."""
+        return next((each.mark for each in self.edits if each.ended < before and each.mark not in paths), "")
+
+    def certainly_has(self, path: str) -> bool:
+        writers = [each for each in self.edits if path in each.changes and not each.is_refused]
+        put = max((each.began for each in writers if each.changes[path] and each.ended < inf), default=0)
+        return put > 0 and all(each.changes[path] or each.ended < put for each in writers)
+
+    def kept(self) -> list[str]:
+        """Return the acknowledged versions that no erasure can have replaced, and that a site cannot have dropped."""
+        kept = []
+        for edit in self.acknowledged():
+            later = [each for each in self.edits if each is not edit and each.ended > edit.began and not each.is_refused]
+            if not (any(each.erases for each in later) or (self.is_site and len(later) >= SITE_VERSIONS // 2)):
+                kept.append(edit.content)
+        return kept
+
+
+@dataclass(eq=False)
 class Bucket(Dated):
     keys: dict[str, Register[bytes | None]] = field(default_factory=dict)
     set_aside: dict[tuple[str, str], bytes] = field(default_factory=dict)  # by a revocation; by bucket and key
@@ -144,6 +201,7 @@ class Promises:
     def __init__(self) -> None:
         self.objects: dict[str, Object] = {}  # by name
         self.sites: dict[str, Site] = {}
+        self.trees: list[Tree] = []
         self.bucket, self.uploads = Bucket(), Uploaded()
         self.erasures: dict[str, int] = {}  # when each was acknowledged, by ContentID, until its bytes are stored again
         self.is_funded = False  # nothing in this run takes money away, so a date that relies on renewals is a promise too
@@ -152,6 +210,9 @@ class Promises:
     def due(self, now_ms: int, read_began: float) -> list[Object]:
         """Return the objects that must read back."""
         return [each for each in self.objects.values() if each.is_promised(now_ms) and all(each.is_stored.allowed(read_began))]
+
+    def due_trees(self, now_ms: int) -> list[Tree]:
+        return [each for each in self.trees if each.is_promised(now_ms) and each.acknowledged()]
 
     def removed(self) -> list[str]:
         """Return the objects that are certainly removed, and never had another role."""
@@ -194,7 +255,7 @@ class Promises:
 
     def forget_dates(self, now_ms: int) -> None:
         """A restored ledger has lost the renewals since its backup."""
-        for each in (*self.objects.values(), *self.sites.values(), self.bucket, self.uploads):
+        for each in (*self.objects.values(), *self.sites.values(), *self.trees, self.bucket, self.uploads):
             each.until_ms, each.renewed_ms = min(each.until_ms, now_ms + RECOVERED_MS), 0
 
     def lapse(self, now_ms: int) -> None:
@@ -208,5 +269,5 @@ class Promises:
                 site.shows.doubt(None)
 
     def has_lapsed(self, now_ms: int) -> bool:
-        dated = (*self.objects.values(), *self.sites.values(), self.bucket, self.uploads)
+        dated = (*self.objects.values(), *self.sites.values(), *self.trees, self.bucket, self.uploads)
         return any(each.until_ms and not each.is_promised(now_ms) for each in dated)

@@ -167,6 +167,9 @@ class Payments:
                     -1:
                 ]:
                     yield from self._short(f"the site {site.name} ({content})", site, self._paid_ms(content, books, None), user)
+        for tree in promises.due_trees(now_ms):
+            for content in tree.kept():
+                yield from self._short(f"{tree.name} ({content})", tree, self._paid_ms(content, books, account), user)
 
     def _paid_ms(self, content: str, books: Books, account: str | None) -> int:
         copies = self.copies(content)

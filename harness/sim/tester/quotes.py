@@ -41,6 +41,7 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN, parse_tokens
 from dds.protocol.read_quote import ReadQuote
 from dds.storage.homes.home import Home
+from harness.sim.tester.oracle import EDITED_SITE
 from harness.sim.tester.users import UNSYNCHRONIZED, Users
 from harness.sim.tester.world import Answer, Program
 from harness.sim.virtual.process import Machine, Process
@@ -136,7 +137,8 @@ class Quotes:
 
     def _showing(self, show: Callable[[Any], object]) -> Callable[[Any], object]:
         def shown(offer: Any) -> object:
-            is_publishing = "publish" in self._world.words[self._world.scheduler.current]  # its address extends the catalog
+            words = self._world.words[self._world.scheduler.current]  # a site's address extends the catalog
+            is_publishing = "publish" in words or any(each.startswith(EDITED_SITE) for each in words)
             for_catalog = 0 if is_publishing else getattr(offer, "for_catalog", 0)
             self._quoted(offer.total - for_catalog, is_packing=bool(getattr(offer, "packed", 0)) and not offer.segments_before)
             self._quoted(getattr(offer, "per_gib", 0) or 0)  # no stream is longer
@@ -175,7 +177,8 @@ class Quotes:
     def _accepting(self, home: Home, max_cost: Any, what: str) -> Iterator[Callable[[Any], object]]:
         """Python shows no quotes, but compares each with `max_cost`. That of a put was asked for beforehand."""
         with accepting(home, max_cost, what) as confirm:
-            yield confirm if what == "storing" else self._showing(confirm)
+            is_edit = "edit" in self._world.words.get(self._world.scheduler.current, ())
+            yield confirm if what == "storing" and not is_edit else self._showing(confirm)
 
     def _billing(self, submit_many: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
         async def billed(ledger: LedgerClient, key: SigningKey, *args: Any, **named: Any) -> Any:
@@ -242,6 +245,8 @@ class Quotes:
             self._world.history.counts["quotes checked"] += bill.quoted > 0
             if excess := bill.excess():
                 self._world.history.fail(f"{program.process.name} {excess}")
+        if command == "edit" and answer.ok and (told := answer.results[0]["cost"]) < bill.costs.total():
+            self._world.history.fail(f"{program.process.name} reports a cost of {told}, and spent {bill.costs.total()}")
         if command == "publish" and answer.ok:
             told = sum(answer.results[0]["stored"]["payment"][part] for part in ("rent", "fee", "reserve"))
             if told != bill.costs.total():

@@ -16,6 +16,7 @@ from harness.sim.tester.buckets import Buckets
 from harness.sim.tester.file_search import FileSearch
 from harness.sim.tester.history import Violation
 from harness.sim.tester.oracle import Files, Object, Site, instant
+from harness.sim.tester.trees import tree_problem
 from harness.sim.tester.uploads import Uploads
 from harness.sim.tester.users import User, Users
 from harness.sim.tester.world import Host
@@ -31,13 +32,14 @@ class Reading:
 
     async def check(self, user: User, *, must_succeed: bool) -> None:
         promises = user.promises
-        if not (promises.objects or promises.sites or promises.bucket.keys or promises.uploads.until_ms):
+        if not (promises.objects or promises.sites or promises.trees or promises.bucket.keys or promises.uploads.until_ms):
             return
         self._world.history.note(f"everything of {user.name} is read back")
         home, counts = await self._users.restore(user), self._world.history.counts
         before = counts.copy()
         for pause_s in (*PAUSES_S, None):
             problem = await self._objects_and_sites(user, home) or await self._bucket(user, home)
+            problem = problem or await self._trees(user, home)
             problem = problem or (await self._uploads.check(home) if promises.uploads.until_ms else "")
             if not (problem and must_succeed):
                 break
@@ -70,6 +72,23 @@ class Reading:
         listed = [each for each in objects if each.only_listed_in is None]
         problem = problem or await self._listed(user, home, listed)
         return problem or (await self._private_keys(home, listed) if user.root_options else "")
+
+    async def _trees(self, user: User, home: Host) -> str:
+        began, trees = instant(), user.promises.due_trees(self._world.now_ms())
+        if not trees:
+            return ""
+
+        async def read() -> str:
+            async with Client(home.home.root) as client:
+                return max([await tree_problem(self._users, user, client, each, began) for each in trees])
+
+        reader = self._world.embed(home, f"{home.name}: reader")
+        try:
+            return await reader.call(read())
+        except DDSError as error:
+            return f"nothing of {user.name} can be read: {error.message}"
+        finally:
+            reader.process.end()
 
     async def _private_keys(self, home: Host, due: Sequence[Object]) -> str:
         """The tester has kept the links, but their owner may have only the backup."""

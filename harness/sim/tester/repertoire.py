@@ -12,6 +12,7 @@ from harness.sim.tester.buckets import Buckets
 from harness.sim.tester.changes import Changes
 from harness.sim.tester.crowds import Crowds
 from harness.sim.tester.disks import FULL_DISKS
+from harness.sim.tester.edits import Edits
 from harness.sim.tester.erasure import ERASURES, Erasures
 from harness.sim.tester.errands import ERRANDS
 from harness.sim.tester.faults import Faults
@@ -24,7 +25,7 @@ from harness.sim.tester.objects import Objects
 from harness.sim.tester.paid_reads import PAID_READ
 from harness.sim.tester.preludes.table import PRELUDES
 from harness.sim.tester.reading import Reading
-from harness.sim.tester.seeds import BACKUP_STORIES, BACKUPS, MORE_FAULTS, SMALL_FRAMES, Options
+from harness.sim.tester.seeds import BACKUP_STORIES, BACKUPS, EDITS, MORE_FAULTS, SMALL_FRAMES, Options
 from harness.sim.tester.sites import Sites
 from harness.sim.tester.stories import STORIES, Stories
 from harness.sim.tester.subnets import Subnets
@@ -80,7 +81,7 @@ class Repertoire:
         mishaps = self._mishaps
         undoing = Undoing(self._users, faults, sites, buckets)
         lifetimes = Lifetimes(self._users, faults, mishaps)
-        backups = self._backups
+        backups, edits = self._backups, Edits(self._users, self._erasures)
         backup_stories: list[Step] = [getattr(backups, each) for each in BACKUP_STORIES]
         undos = (undoing.undo_removal, undoing.undo_publication, undoing.undo_in_bucket)
         themes: tuple[Step, ...] = (*undos, lifetimes.extend, lifetimes.repack, lifetimes.collect)
@@ -89,6 +90,7 @@ class Repertoire:
             "undo": dict(zip((*undos, undoing.set_notice), (6, 2, 2, 3), strict=True)),
             BACKUPS: {backups.back_up: 16, backups.share: 14, backups.back_up_elsewhere: 8, backups.back_up_nothing: 8}
             | {backups.erase_share: 2, **dict.fromkeys(backup_stories, 1)},
+            EDITS: {edits.edit: 14, edits.race: 8, edits.race_conditionally: 4, edits.erase_path: 5, objects.compact: 2},
             "small-segments": {lifetimes.extend: 1, lifetimes.repack: 1},
             SMALL_FRAMES: {
                 step: 6
@@ -161,6 +163,7 @@ class Repertoire:
             repair,
             *backup_stories,
             backups.erase_share,
+            edits.erase_path,
             objects.move,
             self._outage_and_reading,
             changes.minutes,

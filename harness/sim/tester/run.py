@@ -48,6 +48,7 @@ from harness.sim.tester.repertoire import OVERLAP_S_MAX, STEPS, Repertoire, Step
 from harness.sim.tester.sampling import know_only_samples
 from harness.sim.tester.seeds import (
     BACKUPS,
+    EDITS,
     FAULTS,
     FEATURES,
     MORE_FAULTS,
@@ -59,6 +60,7 @@ from harness.sim.tester.seeds import (
     Report,
     backup_story_of,
     has_backups,
+    has_edits,
     is_protected,
     plan_of,
     prelude_of,
@@ -156,6 +158,7 @@ class Run:
         self._plan = plan_of(seed, options)
         self._is_protected = is_protected(seed, options)
         self._has_backups = has_backups(seed, options)
+        self._has_edits = has_edits(seed, options)
         self._backup_story = backup_story_of(seed)
         self._asks_status = self._plan.is_unguided or options.asks_status
         self._protection: Protection | None = None  # during the random steps
@@ -321,6 +324,8 @@ class Run:
             self._kinds = [*self._kinds, *(name for name, chance in MORE_FAULTS.items() if random.random() < chance)]
         if self._has_backups:
             self._features = [*self._features, BACKUPS]
+        if self._has_edits:
+            self._features = [*self._features, EDITS]
         if self._plan.is_unguided and self._plan.prelude is not None:  # an expiry must be the first thing in its run
             self._kinds = [each for each in self._kinds if self._plan.prelude.allows_faults and each != "expiry"]
             self._features = [each for each in self._features if each != self._plan.prelude.excludes]
@@ -445,7 +450,7 @@ class Run:
             world.connect(home := world.new_host(name))
             if (is_backed_up := self._options.is_backed_up) is None:
                 is_backed_up = random.random() >= NO_BACKUP_CHANCE
-            is_backed_up |= (self._is_protected or BACKUPS in self._features) and name == "owner"
+            is_backed_up |= (self._is_protected or not {BACKUPS, EDITS}.isdisjoint(self._features)) and name == "owner"
             user = await users.add(name, home, is_backed_up=is_backed_up or "expiry" in self._kinds or is_theft)
             user.promises.is_funded = "money" not in self._kinds
 

@@ -32,6 +32,9 @@ BACKUP_STORIES: Final = (
     "bad_nights",
     "open_alert",
 )
+EDITS: Final = "edits"
+EDIT_SEEDS: Final = 17
+EDIT_PLACES: Final = (0, 7, 8, 9, 10)  # among so many unguided seeds; these also have that feature
 SMALL_FRAMES: Final = "small-frames"
 SMALL_FRAMES_CHANCE: Final = 0.3  # in an unguided run with a bucket or uploads
 MORE_FAULTS: Final = {"limits": 0.2, "lost-disks": 0.12, "ledger-host": 0.12, "chores": 0.05}
@@ -108,6 +111,11 @@ def has_backups(seed: int, options: Options) -> bool:
     return (
         plan.is_unguided and plan.disks is None and options.is_backed_up is not False and seed % BACKUP_SEEDS in BACKUP_PLACES
     )
+
+
+def has_edits(seed: int, options: Options) -> bool:
+    """As `has_backups`."""
+    return plan_of(seed, options).is_unguided and options.is_backed_up is not False and seed % EDIT_SEEDS in EDIT_PLACES
 
 
 def backup_story_of(seed: int) -> str:

@@ -172,9 +172,11 @@ class Users:
             return await self._run(home, command, words, is_valid)
         return await self.watch(home, command, words, lambda: self._run(home, command, words, is_valid))
 
+    def kill_after_s(self) -> float | None:
+        return self.random.uniform(0, KILL_S_MAX) if self.random.random() < self.kill_chance else None
+
     async def _run(self, home: Host, command: str, words: Sequence[object], is_valid: bool) -> Answer:
-        random, calm = self.random, self.calm()
-        kill_after_s = random.uniform(0, KILL_S_MAX) if random.random() < self.kill_chance else None
+        random, calm, kill_after_s = self.random, self.calm(), self.kill_after_s()
         program = self.library.start(home, command, words) if random.random() < self.python_chance else None
         answer = await self.world.finish(program or self.world.launch(home, command, *words), kill_after_s)
         if not answer.ok and any(home in user.outdated_homes() for user in self.all):

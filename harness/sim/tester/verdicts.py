@@ -132,6 +132,8 @@ class Verdicts:
         for site in promises.sites.values():
             if site.address and site.is_promised(now_ms):
                 yield f"the site {site.name}", [(files or {}).values() for files in site.shows.allowed(began)]
+        for tree in promises.due_trees(now_ms):
+            yield f"an edit of {tree.name}", [[each.mark.encode() for each in tree.edits if each.ended < began]]
         for key, body in promises.bucket.keys.items() if promises.bucket.is_promised(now_ms) else ():
             yield f"the bucket's key {key}", [[] if data is None else [data] for data in body.allowed(began)]
         for (_, digest), owns in promises.uploads.owners.items() if promises.uploads.is_promised(now_ms) else ():

@@ -318,7 +318,7 @@ class World:
         return self.begin(host, f"dds {command}", words, lambda ready: cli.run(argv))
 
     def begin(self, host: Host, operation: str, words: Sequence[object], main: Callable[[Callable[[], None]], int]) -> Program:
-        shown = " ".join(str(each).removeprefix(f"{self.root}/") for each in words)
+        shown = " ".join(str(each).replace(f"{self.root}/", "") for each in words)
         self.history.note(f"{host.name}$ {operation} {shown}")
         self.history.counts[operation] += 1
         program = self.spawn(host, f"{host.name}: {operation}", main)
