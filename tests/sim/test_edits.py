@@ -162,6 +162,7 @@ async def erasing(world, private):
         await client.remove("photo.jpg", erase=True, **PAID)
         done = await client.edit("alice", remove=["post"], erase=True, **PAID)
         assert done.erased.gone_by is not None and not done.erased.staying
+        assert private or done.erased.purge_by is not None, "it shares a segment, which a later program repacks"
         with pytest.raises(NoEntryError):
             await client.edit("alice", remove=["post"], erase=True, **PAID)
         versions = await client.versions("alice")

@@ -136,5 +136,5 @@ def _edited_of(done: targets.Edited) -> Edited:
         paid_until=None if payment is None else moment(payment.until_ms),
         notes=done.all_notes,
         link=done.link,
-        erased=None if erasure is None else Erased(moment(erasure.gone_by_ms), erasure.staying, 0),
+        erased=None if erasure is None else Erased(moment(erasure.gone_by_ms), erasure.staying, 0, moment(erasure.purge_by_ms)),
     )

@@ -113,5 +113,7 @@ def _tell(session: Session, name: str, done: Edited) -> None:
         session.say(f"its address: {done.address}")
     if erasure is not None and erasure.gone_by_ms:
         session.say(f"earlier versions no longer have it, and nodes delete its bytes by {date_text(erasure.gone_by_ms)}")
+    if erasure is not None and erasure.purge_by_ms:
+        session.say(f"note: that date holds if the daemon or a command runs in this home by {date_text(erasure.purge_by_ms)}")
     for note in (*done.all_notes, *(erasure.staying if erasure else ())):
         session.say(f"note: {note}")
