@@ -1,6 +1,6 @@
 """Judges the versions of an edited site or history.
 
-Each edit also adds a file of its own, its mark. So a version says which edits it has, and all its other paths must follow from those.
+Each edit also adds a file of its own, its mark. So a version says which edits it has, and its other paths follow from those.
 """
 
 from __future__ import annotations
