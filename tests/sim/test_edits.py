@@ -11,6 +11,8 @@ from dds import Client, ConflictError, InputError, Linked, NoEntryError, NotFoun
 from dds.client.sites.dropping import BATCH_S
 from dds.primitives.cid import cid_text
 from dds.primitives.units import KIB, MIB
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.keeping_records import RESUMABLE_MS
 from dds.storage.trees.source import compute_cid
 from harness.sim.tester.world import DAY_S
 from tests.sim.test_carrying_over import begin, say
@@ -136,6 +138,9 @@ async def competing(world, private):
     newest = (await program(it, lambda client: client.versions("feed")))[0].content
     racing = (program(it, partial(conditional, text=text), home) for text, home in (("a", it.home), ("b", other)))
     (winner,) = filter(None, await asyncio.gather(*racing))
+    for home in (it.home, other) if private else ():
+        with Catalog(home.home.catalog_file) as catalog:
+            assert not catalog.keeping.due(world.now_ms() + RESUMABLE_MS), "nothing is paid for the attempts that have lost"
     await world.leap(20 * DAY_S)  # what was released is gone
     for home in it.home, other:
         found = await program(it, lambda client: files_of(client, "feed", at="now"), home)

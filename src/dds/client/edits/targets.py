@@ -19,6 +19,7 @@ from dds.client.edits.storing import Record, VersionStore
 from dds.client.links import link_text
 from dds.client.objects.removal import Erasure
 from dds.client.own_names import ambiguous, histories_named, plain_note
+from dds.client.payment.holds import current_hold
 from dds.client.payment.offers import Confirm
 from dds.client.results import PutOptions, PutResult
 from dds.client.session import ClientSession
@@ -174,7 +175,14 @@ class HistoryTarget:
                     record()
                     _note_version(catalog, name, before, content, tree.size, salt * keeps_key, client.network.now_ms())
 
-            if await self._list(add_version):  # only the home needs some of what a put records
+            try:
+                is_sent = await self._list(add_version)
+            except OutdatedError:
+                if (hold := current_hold()) is not None:  # no repetition needs its segments, so their rent ends at once
+                    hold.may_resume = False
+                client.batching.changed(is_on_ledger=True)
+                raise
+            if is_sent:  # only the home needs some of what a put records
                 await asyncio.to_thread(catalog.database.batch, "recording content", record)
 
         end = None if base.content is None else await asyncio.to_thread(catalog.terms.end, base.content)
