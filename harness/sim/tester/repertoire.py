@@ -60,6 +60,7 @@ class Repertoire:
         self._buckets = buckets
         self._uploads = uploads
         self._backups = BackupStories(users, erasures)
+        self.edits = Edits(users, erasures)
         self._kinds: Sequence[str] = ()
         self.opening: Step | None = None  # the theme's step
         self.traffic: Step | None = None  # a server's, before every step
@@ -81,7 +82,7 @@ class Repertoire:
         mishaps = self._mishaps
         undoing = Undoing(self._users, faults, sites, buckets)
         lifetimes = Lifetimes(self._users, faults, mishaps)
-        backups, edits = self._backups, Edits(self._users, self._erasures)
+        backups, edits = self._backups, self.edits
         backup_stories: list[Step] = [getattr(backups, each) for each in BACKUP_STORIES]
         undos = (undoing.undo_removal, undoing.undo_publication, undoing.undo_in_bucket)
         themes: tuple[Step, ...] = (*undos, lifetimes.extend, lifetimes.repack, lifetimes.collect)

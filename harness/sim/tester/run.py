@@ -230,6 +230,8 @@ class Run:
             await self._begin(self._repertoire.opening)
         if BACKUPS in self._features and not world.archives:
             await self._repertoire.first_backups(self._backup_story)
+        if self._has_edits and not world.archives:  # later steps and changes of keys then meet a tree
+            await self._begin(self._repertoire.edits.race)
         world.history.counts["long runs"] += steps >= LONG_STEPS[0]
         if {"bucket", "growth", "ledger-restore"} <= {*self._features, *self._kinds} and random.random() < 2 / 3:
             events.remove(self._faults.ledger_restored)
