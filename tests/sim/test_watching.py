@@ -9,11 +9,14 @@ import pytest
 from dds import Client, InputError, NotFoundError
 from dds.client.read.handles import ContentHandle
 from dds.client.replicated.heads import watching
+from dds.client.replicated.heads.updating import Update
 from dds.node import heads
 from dds.node.heads import HeadKeeper
 from dds.primitives.ipns_names import ed25519_key, key_text
+from dds.protocol.heads import accepted
 from dds.wire.heads import HEADS_PATH, WATCH_PATH, WATCH_S, HeadNews
 from tests.sim.test_carrying_over import begin
+from tests.sim.test_edits import PAID, program
 from tests.sim.test_site_histories import stranger
 from tests.sim.test_working_keys import protect
 from tests.support.virtual_time import play
@@ -180,3 +183,36 @@ async def a_sharded_directory_is_followed_and_paged(world):
 
 def test_a_sharded_directory_is_followed_and_paged_by_what_has_changed(tmp_path):
     play(a_sharded_directory_is_followed_and_paged, tmp_path)
+
+
+async def two_homes_compete_before_a_reader(world):
+    it, owner = await begin(world)
+    first = await program(it, lambda client: client.edit("feed", put={"first": b""}, private=False, **PAID))
+    homes = it.home, owner.other_home("server")
+    async with reading(it) as reader:
+        await reader.follow(first.address)
+        real, proposals = Update._round, []
+
+        async def in_this_order(update, offer, judge, own):
+            """Both writers get their promises. Then the first proposes its record, then the second."""
+            if judge is not accepted or update._key.label != "feed.site" or len(proposals) == 2:
+                return await real(update, offer, judge, own)
+            proposals.append(own)
+            await asyncio.sleep(10)
+            outcome = await real(update, offer, judge, own)
+            await asyncio.sleep(10)
+            return outcome
+
+        async def post(number):
+            await asyncio.sleep(5 * number)
+            await program(it, lambda client: client.edit("feed", put={f"{number}": b"a post"}, **PAID), homes[number])
+
+        with patch.object(Update, "_round", in_this_order):
+            await asyncio.gather(post(0), post(1))
+        await asyncio.sleep(1)
+        changes = sorted((each.path, each.change) for _, update in reader.updates for each in update.changes)
+        assert changes == [("0", "added"), ("1", "added"), ("first", "added")]
+
+
+def test_a_reader_does_not_see_an_update_that_has_lost(tmp_path):
+    play(two_homes_compete_before_a_reader, tmp_path)

@@ -118,7 +118,7 @@ class HeadKeeper(AnchorKeeper):
         standing, stored = self._standing(anchor), self._heads.get(anchor)  # in this order: it may be catching up
         promise, record = stored.replica.promise.raw, stored.replica.record.raw
         if is_known and (asked.promise not in (b"", promise) or asked.record not in (b"", record)):
-            stored = self._merge(anchor, asked)
+            stored = self._merge(anchor, asked, query)
         encodings = self._store.segment(anchor)
         if encodings and not any(self._may_be_anchor(own_encoding(raw)) for raw, _ in encodings):  # such as a log's anchor
             standing = Standing(is_sure=True)
@@ -132,12 +132,12 @@ class HeadKeeper(AnchorKeeper):
             standing,
         )
 
-    def _merge(self, anchor: SegmentID, asked: HeadRequest) -> Stored:
+    def _merge(self, anchor: SegmentID, asked: HeadRequest, query: Query) -> Stored:
         if anchor_of(asked.key).segment != anchor:
             raise InputError("the key does not belong to this anchor")
         promise = verify_promise(asked.key, self._network_name, asked.promise)
         offered = Replica(promise, verify_record(asked.key, asked.record))
-        return self._heads.merge(anchor, asked.key, offered, self._clock_ms() + FIRST_SYNC_MS)
+        return self._heads.merge(anchor, asked.key, offered, self._clock_ms() + FIRST_SYNC_MS, is_proposal=query.propose)
 
     async def _watch(self, request: Request, asked: HeadWatch) -> HeadNews:
         known, woken = {SegmentID(anchor): sequence for anchor, sequence in asked.heads}, asyncio.Event()

@@ -29,8 +29,12 @@ class Replica(NamedTuple):
     joined: bytes = FIRST  # the latest assignment for which it has caught up
     standing: Standing = Standing(is_sure=True)  # set only in answers
 
-    def merge(self, promise: Numbered, record: Numbered) -> Replica:
-        """A record below the promise is kept too, but does not count as accepted."""
+    def merge(self, promise: Numbered, record: Numbered, *, is_proposal: bool = False) -> Replica:
+        """A copy of a record below the promise is kept too, but does not count as accepted. A writer's proposal is not kept:
+        readers would see it until the other writer, who has not, replaces it.
+        """
+        if is_proposal and record.sequence < self.promise.sequence:
+            return self
         newer = promise if promise.sequence > self.promise.sequence else self.promise
         return Replica(newer, max(self.record, record), self.joined, self.standing)
 

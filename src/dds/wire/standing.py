@@ -41,10 +41,11 @@ class Query(NamedTuple):
     compare: bool = False  # the holder must compare with the others before it answers
     seal: bool = False  # the sender is a new holder, and is about to copy
     end: int | None = None  # where the log's writer believes that the log ends
+    propose: bool = False  # the head's record is a writer's second round, not a copy
 
     @property
     def text(self) -> str:
-        flags = ["standing", *(name for name in ("compare", "seal") if getattr(self, name))]
+        flags = ["standing", *(name for name in ("compare", "seal", "propose") if getattr(self, name))]
         return "?" + "&".join([*flags, *([] if self.end is None else [f"end={self.end}"])])
 
 
@@ -58,4 +59,4 @@ def parse_query(fields: Mapping[str, str]) -> Query:
     end = fields.get("end")
     if end is not None and not (end.isascii() and end.isdigit() and len(end) <= END_DIGITS_MAX):
         raise InputError("the end of a log must be a position")
-    return Query("compare" in fields, "seal" in fields, None if end is None else int(end))
+    return Query("compare" in fields, "seal" in fields, None if end is None else int(end), "propose" in fields)

@@ -59,13 +59,14 @@ class HeadStore(AnchoredStore):
         marks = ",".join("?" * len(anchors))
         return dict(self._rows(f"SELECT anchor, sequence FROM heads WHERE anchor IN ({marks})", *anchors))  # noqa: S608 - only marks
 
-    def merge(self, anchor: SegmentID, key: bytes, offered: Replica, due_ms: int) -> Stored:
+    def merge(self, anchor: SegmentID, key: bytes, offered: Replica, due_ms: int, *, is_proposal: bool = False) -> Stored:
         """Merge durably and return the result. A new row is due at `due_ms`. `offered.joined` applies unless it is empty."""
 
         def write(db: Database) -> Stored:
             found = _get(db, anchor)
             old = found or Stored()
-            replica = old.replica.merge(offered.promise, offered.record)._replace(joined=offered.joined or old.replica.joined)
+            replica = old.replica.merge(offered.promise, offered.record, is_proposal=is_proposal)
+            replica = replica._replace(joined=offered.joined or old.replica.joined)
             new = Stored(key or old.key, replica)
             if new != found:
                 promise, record, joined = replica.promise, replica.record, replica.joined

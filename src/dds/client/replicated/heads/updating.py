@@ -28,6 +28,7 @@ from dds.protocol.heads import (
     write_quorum,
 )
 from dds.wire.heads import NOTHING, Numbered, sign_promise
+from dds.wire.standing import Query
 
 ATTEMPTS_MAX: Final = 12
 BACKOFF_S_MIN: Final = 0.05  # the longest first pause; it doubles
@@ -92,7 +93,7 @@ class Update:
     async def _round(self, offer: Replica, judge: Judge, own: Numbered) -> tuple[bool, Replica]:
         """Run one round. Returns whether it was won, and the newest state seen in it."""
         anchor = self._key.anchor.segment
-        poll = Poll(self._network, anchor, self._key.signer.public, offer)
+        poll = Poll(self._network, anchor, self._key.signer.public, offer, Query(propose=judge is accepted))
 
         def is_decided() -> bool:
             group = poll.claimed if self._ledger is None else self._group
