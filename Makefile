@@ -88,8 +88,8 @@ lint: $(STAMP) ## ruff on everything, mypy --strict and import layers on the sou
 	@$(MAKE) --no-print-directory -j 3 lint-style lint-types lint-layers
 
 lint-style:
-	$(BIN)/ruff check setup.py src harness tests benchmarks lab release
-	$(BIN)/ruff format --check setup.py src harness tests benchmarks lab release
+	$(BIN)/ruff check setup.py src harness examples tests benchmarks lab release
+	$(BIN)/ruff format --check setup.py src harness examples tests benchmarks lab release
 
 lint-types:
 	$(BIN)/mypy

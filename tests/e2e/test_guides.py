@@ -38,6 +38,7 @@ class Village:
         self._root, self._cleanup = root, cleanup
         self.pages = {path.stem: Page(path) for path in GUIDES.glob("*.md")}
         del self.pages["build-an-app"]  # `make clients` follows it
+        del self.pages["write-a-blog"]  # test_blog_guide.py this one
         del self.pages["host-a-site"]  # and test_generated_sites.py this one
 
     def machine(self, name: str, **words: str) -> Machine:
