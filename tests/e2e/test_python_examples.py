@@ -23,6 +23,7 @@ from tests.support.patience import HANG_S
 pytestmark = pytest.mark.e2e
 
 MANUAL, APP = REPOSITORY / "docs/manual/python.md", GUIDES / "build-an-app.md"
+EDITS = MANUAL.with_name("edits.md")
 EXAMPLE = re.compile(r"^ *```py\w*\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
 CATALOG_COST = re.compile(r"keeping the catalog on the network cost 0\.0000\d+ ECHO\n")
 ONE_BY_ONE = "import sys\nfor each in sys.stdin.read().split('\\0'): exec(each, {'__name__': '__main__'})"
@@ -30,7 +31,7 @@ ONE_BY_ONE = "import sys\nfor each in sys.stdin.read().split('\\0'): exec(each, 
 
 def test_no_other_page_has_an_example():
     pages = [*REPOSITORY.glob("*.md"), *REPOSITORY.glob("docs/**/*.md"), *REPOSITORY.glob("examples/**/*.md")]
-    assert {page for page in pages if EXAMPLE.search(page.read_text())} == {MANUAL, APP}, "run it in this file"
+    assert {page for page in pages if EXAMPLE.search(page.read_text())} == {MANUAL, EDITS, APP}, "run it in this file"
 
 
 def test_no_example_writes_to_a_name_of_the_guides():
@@ -97,6 +98,7 @@ def test_the_examples_do_what_their_pages_say(tmp_path):
         assert version.endswith(f" oldest {page}")
         assert re.fullmatch(r"at most 0\.\d+ ECHO for .* on the nodes, 30 days; anyone can read it", quote)
         assert rest == ["3 of 3 shares proven", "b'Hello'", "10000 b'01234'", "4000", "city,people", "Oslo,717710", ""]
+        assert run_examples(EDITS, developer, tmp_path) == ["b'Hello'"]
 
         (running,) = (block.script for block in shell_blocks(APP) if "gateway run" in block.script)
         with developer.start("--json", *shlex.split(running)[1:], "--port", 0) as gateway:

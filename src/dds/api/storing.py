@@ -212,6 +212,8 @@ class Storing(Reading):
         ttl_s = ttl_s if ttl is None else ttl_seconds(ttl)
         await self._check_opened(source, options)
         chosen = put_options({**options_for(source, options), "segment": True})
+        if chosen.private is None and not isinstance(source, str | PathLike):
+            chosen = replace(chosen, private=False)  # as in `put`: its temporary name says nothing about it
         async with self._paying(max_cost, "publishing") as confirm, as_path(source, home.spool_dir, "") as path:
             done = await publish(
                 client, path, name, chosen, progress, keep=keep, ttl_s=ttl_s, confirm=confirm, allow_empty=allow_empty

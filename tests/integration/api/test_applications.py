@@ -106,9 +106,12 @@ def test_a_program_without_logging_prints_no_warning(world):
 
 
 def test_an_edit_needs_no_ledger_and_keeps_a_custom_class(world):
+    for unnamed in {"a": "secret"}, b"secret":  # their temporary names must not mark later ones as private
+        world.owner.put(unnamed, private=True, **SMALL)
     site = world.owner.publish({"a": PNG, "b": "old"}, "edited", **SMALL)
-    edited = world.owner.edit("edited", put={"c": dds.Linked(f"{site.address}/a")}, remove=["a", "b"], expected=site)
-    assert (edited.address, edited.version, edited.size) == (site.address, 2, len(PNG)) and edited.sent_bytes < MIB
+    sources = {"c": dds.Linked(f"{site.address}/a"), "d": iter([b"stream"])}
+    edited = world.owner.edit("edited", put=sources, remove=["a", "b"], expected=site)
+    assert (edited.address, edited.version, edited.size) == (site.address, 2, len(PNG) + 6) and edited.sent_bytes < MIB
     assert world.owner.stat(edited).class_name == "custom"
     with SyncClient(world.reader) as reader:
         assert reader.read(f"{site.address}/c") == PNG

@@ -10,7 +10,8 @@ import pytest
 from dds.client.read.opened import open_content
 from dds.client.read.paths import find_path, split_path
 from dds.client.read.private import find_envelope, open_envelope
-from dds.client.write.share_source import BATCH_BYTES, Counts, ShareSource
+from dds.client.write.loop_reads import BATCH_BYTES, Counts
+from dds.client.write.share_source import ShareSource
 from dds.content.block import Built, Ref
 from dds.content.builder import PostOrder, build_directory
 from dds.content.private import PIECE_EXTRA_BYTES, Cipher

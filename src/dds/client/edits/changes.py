@@ -18,7 +18,7 @@ from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.client.write.class_choice import check_exclusions
 from dds.client.write.consent import check_readers
-from dds.client.write.public_streams import check_bytes
+from dds.client.write.public_streams import check_bytes, checked_stream
 from dds.client.write.splice import TINY_BYTES_MAX
 from dds.client.write.storing import BytesSource
 from dds.content.block import Block, Built, Ref, child_refs
@@ -161,8 +161,10 @@ async def _read(client: ClientSession, path: Names, source: bytes | Path | Link,
             check_bytes(os.fsdecode(path[-1]), source, client.network.key)
         build = BytesSource(source).replay
         return LocalSource(build) if len(source) <= TINY_BYTES_MAX else await in_stoppable_thread(LocalSource, build)
-    is_temporary = source.is_relative_to(client.home.spool_dir)
-    options = replace(options, hidden=options.is_private, keeps_access=options.is_private and not is_temporary)
+    if source.is_relative_to(client.home.spool_dir):  # the copy of a stream, whose name and mode say nothing
+        await checked_stream(client.catalog, client.network.key, source, options)
+        return await in_stoppable_thread(LocalSource, partial(build_dag, source, SourceOptions(is_private=options.is_private)))
+    options = replace(options, hidden=options.is_private, keeps_access=options.is_private)
     await check_exclusions(source, options)
     await in_stoppable_thread(check_readers, client.catalog, source, options)
     if options.private is None and await asyncio.to_thread(client.catalog.care.is_guarded, source.name):
