@@ -19,14 +19,18 @@ from dds.client.sites.site_head import SiteHead, anchors_of
 from dds.erasure.geometry import CUSTOM_CLASS, Geometry, class_geometry
 from dds.ledger.params import Params
 from dds.ledger.records import CHAIN, PARAMS, SEGMENTS, Chain
+from dds.primitives.cid import CID
 from dds.primitives.ipns_names import ed25519_public
 from dds.protocol.dependency_quote import Dependency
 from dds.protocol.terms import paid_until_ms
 from dds.wire.heads import ANCHOR_BYTES, anchor_of
 
 
-async def with_address(client: ClientSession, head: SiteHead, options: PutOptions, confirm: Confirm) -> Confirm:
-    """Wrap `confirm`, so that its quote includes every anchor that would expire before the new version.
+async def with_address(
+    client: ClientSession, head: SiteHead, options: PutOptions, confirm: Confirm, unquoted: list[CID] | None = None
+) -> Confirm:
+    """Wrap `confirm`, so that its quote includes every anchor that would expire before the new version. `unquoted` gets the
+    others. They must not be renewed, even if another process or home changes their dates in the catalog meanwhile.
 
     The returned function raises InsufficientBalance if the account cannot pay for both.
     """
@@ -49,6 +53,8 @@ async def with_address(client: ClientSession, head: SiteHead, options: PutOption
         anchors = [Dependency(ANCHOR_BYTES, 1, (*new, *kept), 0 if end is None else end.ends_ms) for end in ends]
         both = including(offer, params, chain, now_ms, anchors)
         until_ms = _term_end_ms(params, chain, now_ms, offer.quote.term_epochs)
+        if unquoted is not None:
+            unquoted[:] = [cid for cid, each in zip(anchors_of(head), anchors, strict=True) if each.ends_ms >= until_ms]
         if renewed := [each.ends_ms for each in anchors if 0 < each.ends_ms < until_ms]:
             # A renewal adds the whole term to an anchor's end, and extends the catalog that far at once.
             lead_ms = max(0, max(renewed) - _term_end_ms(params, chain, now_ms, 0))

@@ -7,7 +7,7 @@ Source: docs/spec/heads.md, "Sites".
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import aclosing, closing, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -73,7 +73,7 @@ from dds.storage.trees.emptiness import has_data
 from dds.storage.trees.named_path import readable
 from dds.storage.trees.source import build_dag
 from dds.storage.trees.source_types import BuiltTree, SourceOptions
-from dds.wire.heads import anchor_of
+from dds.wire.heads import Anchor, anchor_of
 from dds.wire.log import POST_BYTES_MAX
 from dds.wire.site_history import KEEP_MAX, History, Version
 
@@ -268,13 +268,14 @@ async def publish_version(
 ) -> Publication:
     """`store` stores it at least until a date. `copies`: see `copies_kept`. Raises as `publish`."""
     allowed = await spendable()  # before the quote's own limit opens, which is 0 until it is accepted
+    unquoted = list[CID]()
     with metered() as spent, nullcontext(accept) if confirm is accept else quoted(confirm) as limiting:
 
         async def with_both(until_ms: int, ask: Confirm) -> PutResult:
-            return await store(until_ms, await with_address(client, head, options, ask))
+            return await store(until_ms, await with_address(client, head, options, ask, unquoted))
 
         stored, warned = await _store_as_long(client, head, with_both, limiting, options.term, copies, allowed)
-        done = await _make_live(client, name, head, stored, options, keep, ttl_s, editing)
+        done = await _make_live(client, name, head, stored, options, keep, ttl_s, editing, unquoted)
     if stored.payment is not None:  # add the cost of the address
         ends = await asyncio.to_thread(client.catalog.terms.ends, anchors_of(head))  # shared data may be paid for longer
         until_ms = min([stored.payment.until_ms, *(each.ends_ms for each in ends.values())])
@@ -334,6 +335,7 @@ async def _make_live(
     keep: int | None,
     ttl_s: int | None,
     editing: Editing | None,
+    unquoted: Collection[CID],
 ) -> Publication:
     """Pay for the address, and point it at the stored content."""
     replaced, paid = CID(head.history.versions[0].content) if head.history.versions else None, stored.payment
@@ -348,7 +350,7 @@ async def _make_live(
         if head.record != first:  # the other publication may have dropped this content, and be about to remove it
             network = client.network
             await refer_to(network, client.catalog, network.configured_ledger(), stored.content, [version_of(name)])
-        await keep_anchors(client, head, like, None if paid is None else await address_until_ms(client, paid))
+        await keep_anchors(client, head, like, None if paid is None else await address_until_ms(client, paid), unquoted)
         return added
 
     shorter = []
@@ -503,19 +505,26 @@ async def pay_for(
     return min([*unchanged, *(row.after_ms for row in rows.values() if row.after_ms is not None)])
 
 
-async def keep_anchors(client: ClientSession, head: SiteHead, like: PutOptions, until_ms: int | None) -> None:
-    """Keep the address paid as long as the version. A build server also renews the owner's head."""
+async def keep_anchors(
+    client: ClientSession, head: SiteHead, like: PutOptions, until_ms: int | None, unquoted: Collection[CID] = ()
+) -> None:
+    """Keep the address paid as long as the version. A build server also renews the owner's head. See `with_address`."""
+
+    def until(anchor: Anchor) -> int | None:
+        return None if anchor.content in unquoted else until_ms
+
     if head.delegation is not None:
         await claim(client, head.key.label.removesuffix(LABEL_ENDING), head.delegation)
-        await client.heads.keep(PublicHead(head.key.label, head.delegation.address), like, until_ms)
-    await client.heads.keep(head.key, like, until_ms)
+        address = PublicHead(head.key.label, head.delegation.address)
+        await client.heads.keep(address, like, until(address.anchor))
+    await client.heads.keep(head.key, like, until(head.key.anchor))
     parent = ed25519_public(head.history.parent)
     if parent is None or head.delegation is not None or (ledger := client.network.configured_ledger()) is None:
         return
     own = client.heads.key(head.key.label)
     if own.signer.public != parent or await ledger_group(ledger, own.anchor.segment) is not None:
         if not await _is_kept_by_others(client, head, anchor_of(parent).segment, until_ms):
-            await client.heads.anchors.extend(head.key.label, anchor_of(parent).content, like.term, until_ms)
+            await client.heads.anchors.extend(head.key.label, anchor_of(parent).content, like.term, until(anchor_of(parent)))
         return
     expired = require_published(await read_head(client, own), head.key.label.removesuffix(LABEL_ENDING))
     await client.heads.keep(own, like, until_ms)  # if it cannot be revived, its new holders lack the record
