@@ -4,10 +4,12 @@ import asyncio
 import random
 from contextlib import suppress
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 
 from dds import Client, ConflictError, InputError, Linked, NoEntryError, NotFoundError
+from dds.client.replicated.heads.resolving import Resolver
 from dds.client.sites.dropping import BATCH_S
 from dds.primitives.cid import cid_text
 from dds.primitives.units import KIB, MIB
@@ -252,3 +254,28 @@ async def commands(world):
 
 def test_the_command_edits_puts_and_backups_and_publishes_nothing_private(tmp_path):
     play(commands, tmp_path)
+
+
+async def starting_together(world):
+    """The anchor is stored between one home's question to the nodes and its question to the ledger."""
+    it, owner = await begin(world)
+    other, confirm, started = owner.other_home("server"), Resolver._confirm, []
+    address = await program(it, lambda client: asyncio.sleep(0, client._opened()[0].heads.key("feed.site").signer.public))
+
+    async def overtaken(resolver, poll, ledger):
+        if poll.key == address and not started:
+            started.append(True)
+            await asyncio.sleep(3)
+        return await confirm(resolver, poll, ledger)
+
+    async def post(number, home):
+        await asyncio.sleep(number)
+        return await program(it, lambda client: client.edit("feed", put={f"{number}": b"x"}, private=False, **PAID), home)
+
+    with patch.object(Resolver, "_confirm", overtaken):
+        late, _ = await asyncio.gather(post(0, it.home), post(1, other))
+    assert late.content == plain_cid(it, {"0": b"x", "1": b"x"}) and late.version == 2
+
+
+def test_a_site_that_another_home_is_starting_can_be_edited(tmp_path):
+    play(starting_together, tmp_path)

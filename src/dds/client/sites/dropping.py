@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
@@ -42,13 +43,17 @@ class Dropped:
 
 async def remove_dropped(client: ClientSession, batch: Sequence[Dropped], *, compacts: bool = True) -> RemovalPlan:
     """Raises as `ClientSession.remove`."""
-    put_ms = {(content, (Role.VERSION, each.name)): time_ms for each in batch for content, time_ms in each.put_ms.items()}
+    sites = defaultdict[CID, dict[str, int]](dict)  # each with the time of the put that it has dropped
+    for each in batch:
+        for content, put_ms in each.put_ms.items():
+            sites[content][each.name] = put_ms
 
     def is_dropped(content: CID, reference: Reference) -> bool:
-        note = client.catalog.content(content) if (content, reference.key) in put_ms else None
-        return note is not None and note.put_ms == put_ms[content, reference.key]
+        times_ms = [put_ms for name, put_ms in sites.get(content, {}).items() if reference.key == (Role.VERSION, name)]
+        note = client.catalog.content(content) if times_ms else None
+        return note is not None and note.put_ms in times_ms
 
-    contents = await asyncio.to_thread(lambda: [*filter(client.catalog.content, dict.fromkeys(each for each, _ in put_ms))])
+    contents = await asyncio.to_thread(lambda: [*filter(client.catalog.content, sites)])
     plan = await client.remove(contents, which=is_dropped, is_undoable=True, compacts=compacts)
     for each in batch:
         await note_rollbacks(client, each.before, each.put_ms)

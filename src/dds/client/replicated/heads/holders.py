@@ -200,6 +200,10 @@ class Poll:
         await gather_all([self._ask(node, self._query) for node in nodes])
 
     async def ask_group(self, group: Group, is_enough: Callable[[], bool]) -> None:
+        if self._group is None:  # a node that has denied a share may have answered just before the anchor was stored
+            for node in self._claims.keys() & set(group.nodes) - self.answers.keys():
+                self.asked.remove(node)
+                del self._claims[node]
         self._group = group
         await find_addresses(self._network, [node for node in group.nodes if node not in self.asked])
         await self.ask(group.nodes, is_enough)
