@@ -190,20 +190,25 @@ class Edits(Objects):
 
     def _words(self, tree: Tree, edit: Edit) -> list[object]:
         """Begin the edit, and return the words of its command."""
-        words = list[object]()
-        for path, files in edit.changes.items():
-            if files is None:
-                words += "--remove", path
-            elif path in edit.links:
-                words += "--link", f"{path}={edit.links[path]}"
-            else:
-                words += "--put", f"{path}={self._users.write(files, 'source')}"
         is_first = not tree.acknowledged()
         names_readers = is_first or "#" in "".join(edit.links.values()) or self._random.random() < 1 / 4
-        words += ["--private" if tree.is_private else "--public"] * names_readers + ["--erase"] * edit.erases
-        words += ("--term", tree.term) * (is_first or self._random.random() < 1 / 4)
         tree.begin(edit)
-        return [tree.name, *words, *(() if edit.expected is None else ("--expected", edit.expected)), "--yes"]
+        return [
+            tree.name,
+            *(word for path in edit.changes for word in self._change(edit, path)),
+            *["--private" if tree.is_private else "--public"] * names_readers,
+            *["--erase"] * edit.erases,
+            *["--term", tree.term] * (is_first or self._random.random() < 1 / 4),
+            *["--expected", edit.expected] * (edit.expected is not None),
+            "--yes",
+        ]
+
+    def _change(self, edit: Edit, path: str) -> tuple[str, str]:
+        if (files := edit.changes[path]) is None:
+            return "--remove", path
+        if path in edit.links:
+            return "--link", f"{path}={edit.links[path]}"
+        return "--put", f"{path}={self._users.write(files, 'source')}"
 
     async def _run(self, home: Host, tree: Tree, edit: Edit) -> Answer:
         is_valid = edit.expected is None and all(
