@@ -199,6 +199,12 @@ def test_edits_outlast_their_homes():
     assert done.returncode == exits.OK and "edited versions read back" in done.stdout, done.stdout + done.stderr
 
 
+@pytest.mark.full
+def test_a_history_keeps_its_date_when_edits_race():
+    done = sim("--seed", "9800203", "--feature", "edits", "--fault", "full-disks", "--steps", "5")
+    assert done.returncode == exits.OK and "edited versions read back" in done.stdout, done.stdout + done.stderr
+
+
 def test_200_seeds_have_edits_with_each_theme_with_and_without_a_working_key():
     seeds = [seed for seed in range(200) if has_edits(seed, Options())]
     assert len({(plan_of(seed, Options()).theme, is_protected(seed, Options())) for seed in seeds}) == 2 * len(THEMES)
