@@ -141,8 +141,7 @@ class PathErasure:
                 tree = await change_tree(origins, base, size, [Changes({}, list(self.paths), may_be_absent=True)])
             except RefusedError as refused:
                 raise refused.error from None
-            end = await asyncio.to_thread(catalog.terms.end, content)
-            options = replace(self.options, until_ms_min=0 if end is None else end.ends_ms)
+            options = replace(self.options, until_ms_min=await self.store.promised_ms(content))
             salt = b"" if base.envelope is None else base.envelope.salt
             return await self.store.store(tree, options, self.confirm, salt=salt, commit=commit)
 

@@ -89,6 +89,10 @@ class VersionStore:
     cache: MemoryCache
     progress: Callable[[Progress], None]
 
+    async def promised_ms(self, content: CID) -> int:
+        """Until when a version is prepaid, or 0. Of another home's, this one may know only the promise."""
+        return (await asyncio.to_thread(self.client.catalog.wanted.promised, [content])).get(content, 0)
+
     async def store(
         self,
         tree: Tree,

@@ -185,9 +185,7 @@ class HistoryTarget:
             if is_sent:  # only the home needs some of what a put records
                 await asyncio.to_thread(catalog.database.batch, "recording content", record)
 
-        ends = (catalog.terms.end(each.content) for each in (() if before is None else before.versions))
-        end = await asyncio.to_thread(next, filter(None, ends), None)  # the home may have none for the newest
-        until_ms = 0 if end is None or self.options.term else end.ends_ms
+        until_ms = 0 if base.content is None or self.options.term else await self.store.promised_ms(base.content)
         options = replace(self.options, follows=base.content, until_ms_min=until_ms)
         stored = await self.store.store(tree, options, confirm, salt=salt, commit=commit)
         return Edited(stored.content, stored.link, stored.content_bytes, stored=stored)
