@@ -272,10 +272,51 @@ async def starting_together(world):
         await asyncio.sleep(number)
         return await program(it, lambda client: client.edit("feed", put={f"{number}": b"x"}, private=False, **PAID), home)
 
+    async def conditional(client, text):
+        with suppress(ConflictError):
+            await client.edit("feed", put={"count": text}, expected=late, **PAID)
+
     with patch.object(Resolver, "_confirm", overtaken):
         late, _ = await asyncio.gather(post(0, it.home), post(1, other))
     assert late.content == plain_cid(it, {"0": b"x", "1": b"x"}) and late.version == 2
+    await asyncio.gather(*(program(it, partial(conditional, text=home.name), home) for home in (it.home, other)))
+    listed = await program(it, lambda client: client.list(pattern="site/*"))
+    assert len(listed) == 3, "the attempts that have lost are not kept"
 
 
 def test_a_site_that_another_home_is_starting_can_be_edited(tmp_path):
     play(starting_together, tmp_path)
+
+
+async def second_thoughts(world):
+    it, _ = await begin(world)
+
+    async def work(client):
+        for name in "one", "two":
+            await client.put({"café": "x", "stays": "y"}, name=name, **PAID)
+        await client.edit("one", remove=["cafe\u0301"], erase=True, **PAID)
+        assert not await client.removed("one"), "nothing brings the path back"
+        assert len(await files_of(client, "two", at="now")) == 2 and len(await files_of(client, "one", at="now")) == 1
+
+        good = await client.edit("site", put={"a": "good"}, private=False, **PAID)
+        await client.edit("site", put={"a": "bad", "secret": "s"}, **PAID)
+        await client.edit("site", remove=["secret"], erase=True, **PAID)
+        for name, bad in [("site", {"private": True}), ("", {"private": True}), (good.address, {})]:
+            with pytest.raises(InputError):
+                await client.edit(name, put={"a": "a"}, **bad, **PAID)
+        return good
+
+    async def again(client):
+        await client.remove(good.address, force=True)
+        with pytest.raises(NotFoundError, match="was removed"):
+            await client.edit("site", put={"new": "n"}, **PAID)
+        anew = await client.edit("site", put={"new": "n"}, private=False, expected="", **PAID)
+        assert await files_of(client, anew.address) == {"new": b"n"}
+
+    good = await program(it, work)
+    assert (await it.dds(it.home, "site rollback site --yes"))["content"] == good.content
+    await program(it, again)
+
+
+def test_an_erased_path_does_not_return_and_a_removed_site_starts_again(tmp_path):
+    play(second_thoughts, tmp_path)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import AsyncIterable, Callable, Iterable, Iterator, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dds.api.arguments import checked_term, content_id
-from dds.api.checking import RULES, ArgumentError, argument, checking
+from dds.api.checking import RULES, ArgumentError, argument, checking, wrong_type
 from dds.api.connection import silent
 from dds.api.costs import read_consent
-from dds.api.incoming import Stream, as_path, local_path
+from dds.api.incoming import Files, Stream, as_path, local_path
 from dds.api.results import Erased, Published, Stored, _OfOneObject, moment
 from dds.api.storing import Storing
 from dds.client.links import Link
@@ -51,7 +51,7 @@ class Edited(_OfOneObject):
     erased: Erased | None = None
 
 
-EditSource = bytes | bytearray | memoryview | str | PathLike[str] | Stream | Linked | Stored | Published | Edited
+EditSource = bytes | bytearray | memoryview | str | PathLike[str] | Files | Stream | Linked | Stored | Published | Edited
 
 
 @checking
@@ -119,6 +119,8 @@ class Editing(Storing):
             return await self._find(argument("content", source.content), source.at)
         if isinstance(source, Stored | Published | _OfOneObject):
             return await self._find(source.content if isinstance(source, Published) else argument("content", source))
+        if not (isinstance(source, Mapping | Iterator | AsyncIterable) or hasattr(source, "read")):
+            raise wrong_type("a source", "bytes, text, a Path, a dict, a stream or a Linked", source)
         await self._check_opened(source, {} if private is None else {"private": private})
         return await stack.enter_async_context(as_path(source, self._opened()[1].spool_dir, ""))
 

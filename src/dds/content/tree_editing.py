@@ -15,7 +15,7 @@ from dds.content.block import Block, Built, Ref, child_refs
 from dds.content.builder import BASIC_DIRECTORY_BYTES_MAX, DirectoryBuilder, basic_directory_bytes
 from dds.content.dagpb import link_bytes
 from dds.content.hamt import FANOUT, emit_shard, name_hash, shard_link
-from dds.content.names import name_text
+from dds.content.names import name_text, spellings
 from dds.content.nodes import DirectoryNode, ShardNode, parse_node
 from dds.content.unixfs import NO_METADATA, Metadata
 from dds.primitives.cid import CID, DAG_PB, cid_of, codec_of
@@ -71,6 +71,18 @@ class Folder:
         """Raises as `of`."""
         parents = await self._parents(path, create=False)
         return parents[-1].entries.get(path[-1]) if len(parents) == len(path) else None
+
+    async def spelling(self, path: Names) -> Names | None:
+        """An existing path that differs at most in its Unicode form; an exact one first. Raises as `of`."""
+        found: Names = ()
+        for name in path:
+            for each in spellings(name):
+                if await self.find((*found, each)) is not None:
+                    found = (*found, each)
+                    break
+            else:
+                return None
+        return found
 
     async def put(self, path: Names, entry: Subtree) -> None:
         """Raises InputError if the path leads through a file, and as `of`."""

@@ -18,6 +18,7 @@ from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.client.write.class_choice import check_exclusions
 from dds.client.write.consent import check_readers
+from dds.client.write.continuing import NAME_BYTES_MAX
 from dds.client.write.public_streams import check_bytes, checked_stream
 from dds.client.write.splice import TINY_BYTES_MAX
 from dds.client.write.storing import BytesSource
@@ -76,7 +77,8 @@ class LocalSource:
         self._root_block = block.data
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
-        assert [*refs] == [self.root], "no change of the same version lies below it"
+        if [*refs] != [self.root]:
+            raise InputError("a path lies in a folder that a concurrent edit is storing", hint="repeat the edit")
         return [self._root_block]
 
     def replay(self, take: Callable[[Block], None]) -> None:
@@ -144,11 +146,16 @@ async def read_changes(client: ClientSession, edit: Edit, options: PutOptions) -
     if not (edit.put or edit.remove):
         raise InputError("the edit changes nothing", hint="name paths to put or to remove")
     sources = [(parse_path(text), source) for text, source in edit.put.items()]
+    for text, (path, source) in zip(edit.put, sources, strict=True):
+        if max(map(len, path)) > NAME_BYTES_MAX:  # no file system could take the tree
+            raise InputError(f"a name in {path_text(path)[:80]}... is longer than {NAME_BYTES_MAX} bytes")
+        if text.endswith("/") and (isinstance(source, bytes) or (isinstance(source, Path) and os.path.isfile(source))):
+            raise InputError(f"{printable(text)} names a folder, but its source is a file", hint="add the file's name to it")
     if twice := overlap(path for path, _ in sources):
         raise InputError(f"{path_text(twice)} collides with another path of this edit")
     if edit.unpublishable and not options.is_private:
         message = f"the source of {printable(min(edit.unpublishable))} is private, and anyone could read it here"
-        raise PrivateError(message, hint="to publish it, pass --public (in Python: Linked(stored.link))")
+        raise PrivateError(message, hint="to publish it, pass --public (in Python: use Linked with its link)")
     removed = outermost(map(parse_path, edit.remove))
     return Changes({path: await _read(client, path, source, options) for path, source in sources}, removed)
 
@@ -161,9 +168,10 @@ async def _read(client: ClientSession, path: Names, source: bytes | Path | Link,
             check_bytes(os.fsdecode(path[-1]), source, client.network.key)
         build = BytesSource(source).replay
         return LocalSource(build) if len(source) <= TINY_BYTES_MAX else await in_stoppable_thread(LocalSource, build)
-    if source.is_relative_to(client.home.spool_dir):  # the copy of a stream, whose name and mode say nothing
+    if source.is_relative_to(client.home.spool_dir):  # the copy of a stream or a dict, whose name and mode say nothing
         await checked_stream(client.catalog, client.network.key, source, options)
-        return await in_stoppable_thread(LocalSource, partial(build_dag, source, SourceOptions(is_private=options.is_private)))
+        how = SourceOptions(hidden=True, is_private=options.is_private)
+        return await in_stoppable_thread(LocalSource, partial(build_dag, source, how))
     options = replace(options, hidden=options.is_private, keeps_access=options.is_private)
     await check_exclusions(source, options)
     await in_stoppable_thread(check_readers, client.catalog, source, options)
@@ -197,9 +205,9 @@ async def change_tree(origins: Origins, base: Origin | None, size: Size | None, 
 async def _apply(origins: Origins, root: Folder, changes: Changes) -> Size:
     added = Size()
     for path in changes.remove:
-        if (old := await root.find(path)) is not None:
+        if (spelled := await root.spelling(path)) and (old := await root.find(spelled)) is not None:
             added = added.plus(await measure(old), -1)
-            await root.remove(path)
+            await root.remove(spelled)
         elif not changes.may_be_absent:
             raise NoEntryError(f"there is no {path_text(path)}, so nothing was changed")
     for path, source in changes.put.items():

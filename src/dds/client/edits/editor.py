@@ -142,6 +142,8 @@ class Editor:
                     outcome = error
                 for each in batch:
                     each.outcome = outcome
+            if isinstance(own.outcome, LocalError):
+                await target.give_up()
 
     async def _make(self, name: str, batch: Sequence[_Waiting], target: Target, confirm: Confirm) -> Edited:
         now_s, draw = asyncio.get_running_loop().time, random.SystemRandom().uniform

@@ -28,12 +28,11 @@ from dds.client.stores.catalog.schedule import BATCH_S
 from dds.client.undo.removed import examine
 from dds.client.write.earlier_copy import refer_to
 from dds.content.tree_editing import Folder, Names, Subtree
-from dds.primitives.cid import CID
+from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import NoEntryError, NotFoundError
-from dds.primitives.text import counted, printable
+from dds.primitives.text import printable
 from dds.protocol.references import Owner, Role, version_of
 from dds.protocol.restoring import reference_of
-from dds.wire.catalog import Tombstone
 from dds.wire.histories import VersionNote
 from dds.wire.site_history import History
 
@@ -49,7 +48,7 @@ class PathErasure:
     paths: Sequence[Names]
     confirm: Confirm
     _found: set[Names] = field(default_factory=set)
-    _unread: int = 0
+    _unread: list[CID] = field(default_factory=list)
 
     async def run(self, target: SiteTarget | HistoryTarget, edited: Edited) -> Erasure:
         """
@@ -60,12 +59,16 @@ class PathErasure:
         await client.refresh_catalog(to_list=True)
         owner = Role.VERSION if isinstance(target, SiteTarget) else Role.PUT, name
         going = await (self._in_site(edited) if isinstance(target, SiteTarget) else self._in_history(edited))
-        removed = await self._having(await self._restorable(owner), may_be_offline=True)
+        restorable = await self._having(await self._restorable(owner), may_be_offline=True)
+        removed = await asyncio.to_thread(lambda: [each for each in restorable if not self._is_others_too(each, owner)])
         notes = [f"no version of {printable(name)} has {path_text(each)}" for each in self.paths if each not in self._found]
         if not (self._found or self._unread or edited.stored):
             raise NoEntryError("; ".join(notes))
-        if self._unread:
-            notes.append(f"{counted(self._unread, 'removed version')} could not be searched, and may have it if restored")
+        notes += [
+            f"the removed version {text} is offline, and may have it if restored; to prevent that: dds rm --erase {text}"
+            for text in sorted(map(cid_text, self._unread))
+        ]
+        await self._forget(restorable, owner)
         if not (going or removed):
             return Erasure([], None, notes, [])
         plan = await remove(
@@ -77,6 +80,7 @@ class PathErasure:
             erase=True,
         )
         assert plan.erasure is not None
+        await self._forget(going, owner)
         return replace(plan.erasure, staying=[*plan.erasure.staying, *notes])
 
     async def _in_site(self, edited: Edited) -> list[CID]:
@@ -146,19 +150,26 @@ class PathErasure:
             return await self.store.store(tree, options, self.confirm, salt=salt, commit=commit)
 
     async def _restorable(self, owner: Owner) -> set[CID]:
-        """The removed versions that can come back, and that nothing else has or can restore."""
+        """The removed versions that can come back."""
+        removed = await asyncio.to_thread(self.store.client.catalog.deleted.since)
+        own = [each for each in removed if not each.is_erased and reference_of(each).key == owner]
+        return {CID(each.content) for each in (await examine(self.store.client, own)).tombstones}
+
+    def _is_others_too(self, content: CID, owner: Owner) -> bool:
+        """Whether anything has the object, or another name can restore it. It blocks."""
         catalog = self.store.client.catalog
+        others = [each for each in catalog.deleted.of(content) if not each.is_erased and reference_of(each).key != owner]
+        return bool(others or catalog.references(content))
 
-        def look() -> list[Tombstone]:
-            own = [each for each in catalog.deleted.since() if not each.is_erased and reference_of(each).key == owner]
-            return [
-                each
-                for each in own
-                if not catalog.references(content := CID(each.content))
-                and all(other.is_erased or reference_of(other).key == owner for other in catalog.deleted.of(content))
-            ]
+    async def _forget(self, contents: Sequence[CID], owner: Owner) -> None:
+        """An object that stays for others must not come back under this name."""
+        deleted = self.store.client.catalog.deleted
 
-        return {CID(each.content) for each in (await examine(self.store.client, await asyncio.to_thread(look))).tombstones}
+        def drop() -> None:
+            for content in (each for each in contents if self._is_others_too(each, owner)):
+                deleted.drop(each for each in deleted.of(content) if reference_of(each).key == owner)
+
+        await asyncio.to_thread(drop)
 
     async def _having(self, contents: Collection[CID], *, may_be_offline: bool = False) -> list[CID]:
         client, having = self.store.client, list[CID]()
@@ -168,13 +179,13 @@ class PathErasure:
                 try:
                     origin = await origins.open_version(content)
                     root = await Folder.of(Subtree(origin, origin.root))
-                    if found := [path for path in self.paths if root is not None and await root.find(path) is not None]:
+                    if found := [path for path in self.paths if root is not None and await root.spelling(path)]:
                         having.append(content)
                         self._found.update(found)
                 except NotFoundError:
                     if not may_be_offline:
                         raise
-                    self._unread += 1
+                    self._unread.append(content)
 
         await for_each(sorted(contents), look)
         return sorted(having)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
@@ -17,6 +18,7 @@ from msgspec import structs
 from dds.client.edits.changes import Size, Tree
 from dds.client.edits.storing import Record, VersionStore
 from dds.client.links import link_text
+from dds.client.named_links import find_name
 from dds.client.objects.removal import Erasure
 from dds.client.own_names import ambiguous, histories_named, plain_note
 from dds.client.payment.holds import current_hold
@@ -25,21 +27,23 @@ from dds.client.results import PutOptions, PutResult
 from dds.client.session import ClientSession
 from dds.client.sites.dropping import Dropped
 from dds.client.sites.site_head import SiteHead, change_site, find_site, is_site_name
-from dds.client.sites.sites import as_version, begin_publication, publish_version
+from dds.client.sites.sites import as_version, begin_publication, confirm_head, publish_version
 from dds.client.write.continuing import check_name
 from dds.client.write.named_versions import note_version
 from dds.primitives.cid import CID
-from dds.primitives.errors import HeadConflict, InputError, NotFoundError, UnavailableError
+from dds.primitives.errors import DDSError, HeadConflict, InputError, NotFoundError, UnavailableError
 from dds.primitives.text import printable
 from dds.protocol.histories import History, histories_of, name_id
 from dds.protocol.histories import Version as HistoryVersion
 from dds.protocol.references import Role
+from dds.protocol.restoring import site_of
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.build_home import build_site_of
 from dds.wire import site_history
 from dds.wire.histories import VersionNote
 
 SALT_SEED_BYTES: Final = 32
+START_HINT: Final = "to start a site, pass --public; for a private history, --private (in Python: private=False or True)"
 
 
 class OutdatedError(Exception):
@@ -85,20 +89,18 @@ class SiteTarget:
     async def newest(self) -> Base:
         self.head = await begin_publication(self.store.client, self.store.name, refresh=False)
         versions = self.head.history.versions
-        return Base(CID(versions[0].content), Size(0, versions[0].size_bytes)) if versions else Base()
+        if versions and not await self._is_removed(versions[0]):
+            return Base(CID(versions[0].content), Size(0, versions[0].size_bytes))
+        if versions and self.options.private is None:
+            raise NotFoundError(f"the site {self.store.name} was removed", hint=f"restore it; or {START_HINT}")
+        return Base()
 
     async def commit(self, base: Base, tree: Tree, confirm: Confirm) -> Edited:
         """Raises OutdatedError, and as `publish`."""
         client, name, stored = self.store.client, self.store.name, list[PutResult]()
         if tree.root.cid == base.content:  # a record may be readable and yet be lost, until an update confirms it
-
-            async def unchanged(head: SiteHead) -> site_history.History:
-                self.has_happened(head, head.history)
-                return head.history
-
-            _, after = await change_site(client, name, self.head, unchanged)
-            newest = after.history.versions[0]
-            return Edited(tree.root.cid, link_text(tree.root.cid), newest.size_bytes, f"/ipns/{after.address}", newest.number)
+            site = await confirm_head(client, name, self.head, self)
+            return Edited(tree.root.cid, link_text(tree.root.cid), tree.size.content_bytes, site.path, site.versions[0].number)
 
         async def store(until_ms: int, ask: Confirm) -> PutResult:
             stored.append(
@@ -133,6 +135,28 @@ class SiteTarget:
 
         client, name = self.store.client, self.store.name
         await change_site(client, name, await find_site(client, name), unchanged)
+
+    async def give_up(self) -> None:
+        """An attempt may equal another writer's version, so only an update may drop it. If this fails, a later edit does."""
+        client, name = self.store.client, self.store.name
+        with suppress(DDSError):
+            if self.abandoned:
+                await confirm_head(client, name, await find_site(client, name), self, is_any=True)
+
+    async def _is_removed(self, live: site_history.Version) -> bool:
+        """Whether the user has removed the whole site since that version, and nobody has restored it."""
+        client, content = self.store.client, CID(live.content)
+        tombstones = await asyncio.to_thread(client.catalog.deleted.of, content)
+        if not any(site_of(each) == self.store.name and each.removed_ms >= live.published_ms for each in tombstones):
+            return False
+        await client.refresh_catalog()
+        if await asyncio.to_thread(client.catalog.referred, Role.ADDRESS, self.store.name):
+            return False
+        try:
+            await client.ls(content)  # unlike `open`, this bypasses the home's caches
+        except NotFoundError:
+            return True
+        return False
 
 
 class HistoryTarget:
@@ -192,6 +216,9 @@ class HistoryTarget:
 
     async def ask_for_turn(self) -> None:
         """The catalog's head changes too often to carry that."""
+
+    async def give_up(self) -> None:
+        """An attempt that has lost was never listed."""
 
     async def _list(self, change: Callable[[], object]) -> bool:
         """Returns whether the catalog on the network has taken the change."""
@@ -269,32 +296,37 @@ async def find_kind(client: ClientSession, name: str, private: bool | None) -> t
     """Whether the name means a site, and whether the next version is private.
 
     Raises:
-        NotFoundError: nothing has the name, and `private` does not say what to start. InputError: both kinds have it.
+        NotFoundError: nothing has the name, and `private` does not say what to start.
+        InputError: the name is invalid, both kinds have it, or `private` would start the second.
     """
 
     def look() -> tuple[bool, History | None, bool]:
-        has_site = is_site_name(name) and not private and bool(client.catalog.referred(Role.ADDRESS, name))
+        has_site = is_site_name(name) and bool(client.catalog.referred(Role.ADDRESS, name))
         history = None if has_site and private is False else only_history(client.catalog, name)
         return has_site, history, history is not None and client.catalog.private_of(history.newest.content) is not None
 
+    if not name or find_name(name):
+        raise InputError("an edit takes the name that you gave the site or history", hint="see: dds site list, or dds list")
     check_name(name)
     if build_site_of(client.home) and not private:
         return True, False
     has_site, history, is_private = await asyncio.to_thread(look)
     doubts = list[str]()
-    if not has_site:  # the log of posts, or another home, may have a later version
+    if private or not has_site:  # the log of posts, or another home, may have a later version
         doubts = await client.refresh_catalog(to_list=True)
         has_site, history, is_private = await asyncio.to_thread(look)
-    if not has_site and history is None and private is None and is_site_name(name):
-        has_site = bool((await find_site(client, name)).history.versions)
-    if has_site and history is not None:
-        hint = "pass --public for the site, or --private for a private history (in Python: private=False or True)"
-        raise InputError(f"{name} is the name of a site and of a history", hint=hint)
     if not has_site and history is None and private is None:
+        if is_site_name(name) and (await find_site(client, name)).history.versions:
+            return True, False
         if doubts:
             raise UnavailableError(f"cannot tell what {printable(name)} is: {doubts[0]}", hint="try again later")
-        hint = "to start a site, pass --public; for a private history, --private (in Python: private=False or True)"
-        raise NotFoundError(f"there is no site or history called {printable(name)}", hint=hint)
-    if has_site or (private is False and (history is None or is_private)):
+        raise NotFoundError(f"there is no site or history called {printable(name)}", hint=START_HINT)
+    if has_site and history is not None and private is None:
+        hint = "pass --public for the site, or --private for a private history (in Python: private=False or True)"
+        raise InputError(f"{name} is the name of a site and of a history", hint=hint)
+    if (private and has_site and history is None) or (private is False and is_private):
+        what = "a site, which is public" if has_site else "a private history"
+        raise InputError(f"{printable(name)} is {what}, so nothing was changed", hint="choose another name")
+    if not private and (has_site or history is None):
         return True, False
     return False, is_private or bool(private)

@@ -421,7 +421,10 @@ async def rollback(
 
 def _version(history: History, name: str, number: int | None) -> Version:
     newest = history.versions[0]
-    number = (newest.restores or newest.number) - 1 if number is None else number
+    if number is None:
+        number = (newest.restores or newest.number) - 1
+        while any(each.number == number and each.content == newest.content for each in history.versions):
+            number -= 1  # an erased path has made them equal
     found = next((each for each in history.versions if each.number == number), None)
     if found is None:
         what = f"version {number}" if number else "earlier version"
@@ -544,6 +547,17 @@ async def _is_kept_by_others(client: ClientSession, head: SiteHead, address: Seg
             hint=f"in the owner's home, run: dds site renew {name} --term TERM",
         )
     return True
+
+
+async def confirm_head(client: ClientSession, name: str, head: SiteHead, editing: Editing, *, is_any: bool = False) -> Site:
+    """Update the head without a change, and drop what edits have abandoned. `is_any`: it need not be `head` any more."""
+
+    async def unchanged(head: SiteHead) -> History:
+        if not is_any:
+            editing.has_happened(head, head.history)
+        return head.history
+
+    return (await _switch(client, name, head, unchanged, None, editing)).site
 
 
 async def _switch(

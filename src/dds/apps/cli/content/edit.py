@@ -47,9 +47,8 @@ def edit(
     expected: Annotated[
         str | None, typer.Option(metavar="CONTENTID", help="Fail unless this is the newest version; '' for none.")
     ] = None,
-    private: Annotated[
-        bool | None, typer.Option("--private/--public", help="If nothing has the name: start a private history, or a site.")
-    ] = None,
+    is_private: Annotated[bool, typer.Option("--private", help="Start a private history, or make one private.")] = False,
+    is_public: Annotated[bool, typer.Option("--public", help="Start a site; or publish a source that was private.")] = False,
     term: TermOption = "",
     max_price: MaxPriceOption = "",
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Accept the quotes without asking.")] = False,
@@ -64,6 +63,9 @@ def edit(
     from dds.client.edits.changes import Edit
 
     session = with_build_key(replace(session, quiet=quiet))
+    if is_private and is_public:
+        raise InputError("--private and --public exclude each other", hint="remove one of the two options")
+    private = is_private if is_private or is_public else None
     if erase and not remove:
         raise InputError("--erase needs --remove", hint=f"dds edit {name} --remove PATH --erase")
     sources = dict[str, Path | Link]()
