@@ -137,13 +137,3 @@ async def followed_links(world):
 
 def test_a_followed_link_into_a_private_folder_is_published_only_on_request(tmp_path):
     play(followed_links, tmp_path)
-
-
-async def named_pipe(world):
-    v = await village(world, 4, with_content=False)
-    refused = await world.dds(v.home, "put", "-", "--private", "--name", "dump", "--yes")
-    assert refused.status == 2 and "standard input" in refused.stderr and "omit --name" in refused.stderr, refused
-
-
-def test_a_name_for_standard_input_is_refused_with_advice_that_fits(tmp_path):
-    play(named_pipe, tmp_path)

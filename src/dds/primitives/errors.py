@@ -3,6 +3,7 @@
     DDSError
     |- LocalError            our own side, or what the user gave us
     |  |- InputError         a bad argument, path or identifier (exit code 2)
+    |  |  |- ConflictError    an edit has expected another version
     |  |  |- PrivateError     private content without its key
     |  |  |- InsufficientBalance the account has too little
     |  |  |- OverLimit        a payment would exceed the accepted quote

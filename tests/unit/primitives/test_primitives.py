@@ -135,8 +135,9 @@ ERRORS = [each for _, each in inspect.getmembers(errors, inspect.isclass) if iss
 
 
 def test_every_error_has_a_code_of_its_own() -> None:
-    assert errors.NoEntryError.code == errors.InsufficientBalance.code == InputError.code  # programs know them by that
-    assert len({each.code for each in ERRORS}) == len(ERRORS) - 2
+    inputs = errors.NoEntryError, errors.InsufficientBalance, errors.UnknownNameError  # programs know them by that code
+    assert {each.code for each in inputs} == {InputError.code}
+    assert len({each.code for each in ERRORS}) == len(ERRORS) - len(inputs)
     tree = inspect.getdoc(errors) or ""
     assert all(each.__name__ in tree for each in ERRORS)
 

@@ -31,7 +31,7 @@ from dds.client.sites.sites import as_version, begin_publication, confirm_head, 
 from dds.client.write.continuing import check_name
 from dds.client.write.named_versions import note_version
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError, HeadConflict, InputError, NotFoundError, UnavailableError
+from dds.primitives.errors import DDSError, HeadConflict, InputError, NotFoundError, UnavailableError, UnknownNameError
 from dds.primitives.text import printable
 from dds.protocol.histories import History, histories_of, name_id
 from dds.protocol.histories import Version as HistoryVersion
@@ -92,7 +92,7 @@ class SiteTarget:
         if versions and not await self._is_removed(versions[0]):
             return Base(CID(versions[0].content), Size(0, versions[0].size_bytes))
         if versions and self.options.private is None:
-            raise NotFoundError(f"the site {self.store.name} was removed", hint=f"restore it; or {START_HINT}")
+            raise UnknownNameError(f"the site {self.store.name} was removed", hint=f"restore it; or {START_HINT}")
         return Base()
 
     async def commit(self, base: Base, tree: Tree, confirm: Confirm) -> Edited:
@@ -320,7 +320,7 @@ async def find_kind(client: ClientSession, name: str, private: bool | None) -> t
             return True, False
         if doubts:
             raise UnavailableError(f"cannot tell what {printable(name)} is: {doubts[0]}", hint="try again later")
-        raise NotFoundError(f"there is no site or history called {printable(name)}", hint=START_HINT)
+        raise UnknownNameError(f"there is no site or history called {printable(name)}", hint=START_HINT)
     if has_site and history is not None and private is None:
         hint = "pass --public for the site, or --private for a private history (in Python: private=False or True)"
         raise InputError(f"{name} is the name of a site and of a history", hint=hint)

@@ -31,7 +31,6 @@ from dds.client.payment.books import read_books
 from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import PutPayment
 from dds.client.replicated.heads.anchors import is_anchor
-from dds.client.replicated.log.logs import ANCHOR_ENDING
 from dds.client.results import Progress
 from dds.client.write.widening import allow_widening
 from dds.erasure.geometry import ARCHIVES, SIZED_CLASSES, SMALL_CLASS, SMALL_GEOMETRIES, WIDE_LADDER, WIDE_SHORT
@@ -45,6 +44,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
+from dds.protocol.references import LOG_ENDING
 from dds.protocol.replacement import weakest_tier
 from dds.protocol.space import Widening
 from dds.protocol.tiering import Tier
@@ -90,7 +90,7 @@ def upgradable_contents(catalog: Catalog) -> list[ContentNote]:
 
 
 def _smallest_logs(catalog: Catalog) -> list[ContentNote]:
-    notes = [note for note in catalog.named(f"*{ANCHOR_ENDING}") if note.class_name == SMALL_CLASS and is_anchor(note)]
+    notes = [note for note in catalog.named(f"*{LOG_ENDING}") if note.class_name == SMALL_CLASS and is_anchor(note)]
     return [note for note in notes if catalog.tier(note.cid).m == SMALL_GEOMETRIES[0].m]
 
 
