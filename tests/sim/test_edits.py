@@ -320,3 +320,34 @@ async def second_thoughts(world):
 
 def test_an_erased_path_does_not_return_and_a_removed_site_starts_again(tmp_path):
     play(second_thoughts, tmp_path)
+
+
+async def erasing_in_two_homes(world, private):
+    """Each rewrites the same earlier versions, while one home goes on posting."""
+    it, owner = await begin(world)
+    files = {"large": noise(MIB, 1), "a": b"a", "b": b"b"}
+    first = await program(it, lambda client: client.edit("feed", put=files, private=private, **PAID))
+    other = owner.other_home("server")
+
+    async def erase(client, path, posts):
+        async def post():
+            return [await client.edit("feed", put={f"posts/{number}": b"x"}, **PAID) for number in range(posts)]
+
+        return await asyncio.gather(client.edit("feed", remove=[path], erase=True, **PAID), post())
+
+    async def check(client):
+        listed = await client.list(pattern="*feed")
+        assert len(listed) >= 3
+        for each in listed:
+            assert not {"a", "b"} & set(await files_of(client, await client.link(each.content) if private else each.content))
+        assert all(each.erased for each in await client.removed() if each.content == first.content)
+        assert len(await files_of(client, "feed", at="now")) == 4
+
+    await asyncio.gather(program(it, partial(erase, path="a", posts=3)), program(it, partial(erase, path="b", posts=0), other))
+    await program(it, check)
+    assert not (await world.dds(stranger(it), "ls", first.link)).ok
+
+
+@pytest.mark.parametrize("private", [False, True])
+def test_concurrent_erasures_leave_neither_path(tmp_path, private):
+    play(erasing_in_two_homes, tmp_path, private)

@@ -111,8 +111,9 @@ class Editor:
         assert outcome is not None
         if not (edit.erase and changes.remove):
             return outcome
-        with counting() as spent:
-            erasure = await PathErasure(store, target.options, changes.remove, confirm).run(target, outcome)
+        async with self._turn_in_home(f"{name}/erasure"):
+            with counting() as spent:
+                erasure = await PathErasure(target, outcome, changes.remove, confirm).run()
         if erasure.problems:
             message = f"the newest version is without it, but the erasure is not finished: {'; '.join(erasure.problems)}"
             raise UnavailableError(message, hint="remove the cause, and repeat the edit")

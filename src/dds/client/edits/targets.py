@@ -188,7 +188,7 @@ class HistoryTarget:
             raise InputError(f"{printable(name)} has just become private, so nothing was changed")
         is_same = tree.base is not None and tree.root.cid == tree.base.root.cid and bool(old_salt) == self.options.is_private
         if is_same and base.content is not None:
-            await self._list(lambda: self._require_newest(None))
+            await list_version(client, lambda: self._require_newest(None), lambda: None)
             key = client.keys.key_of(old_salt) if old_salt else b""
             return Edited(base.content, link_text(base.content, key), tree.size.content_bytes)
         salt, keeps_key = await asyncio.to_thread(self._choose_salt, old_salt, tree.root.tsize)
@@ -199,15 +199,7 @@ class HistoryTarget:
                     record()
                     _note_version(catalog, name, before, content, tree.size, salt * keeps_key, client.network.now_ms())
 
-            try:
-                is_sent = await self._list(add_version)
-            except OutdatedError:
-                if (hold := current_hold()) is not None:  # no repetition needs its segments, so their rent ends at once
-                    hold.may_resume = False
-                client.batching.changed(is_on_ledger=True)
-                raise
-            if is_sent:  # only the home needs some of what a put records
-                await asyncio.to_thread(catalog.database.batch, "recording content", record)
+            await list_version(client, add_version, record)
 
         until_ms = 0 if base.content is None or self.options.term else await self.store.promised_ms(base.content)
         options = replace(self.options, follows=base.content, until_ms_min=until_ms)
@@ -219,19 +211,6 @@ class HistoryTarget:
 
     async def give_up(self) -> None:
         """An attempt that has lost was never listed."""
-
-    async def _list(self, change: Callable[[], object]) -> bool:
-        """Returns whether the catalog on the network has taken the change."""
-        client = self.store.client
-        if not await client.catalog_sync.is_on():
-            await asyncio.to_thread(client.catalog.database.batch, "recording a version", change)
-            return False
-        while True:
-            try:
-                await client.catalog_sync.sync_with(change)
-            except HeadConflict:  # other homes are making progress
-                continue
-            return True
 
     def _require_newest(self, content: CID | None) -> bool:
         """Returns whether an update that seemed to fail has added this version. Raises OutdatedError."""
@@ -257,6 +236,25 @@ class HistoryTarget:
         seed = secrets.token_bytes(SALT_SEED_BYTES)
         keeps_key = bool(kept) or not old_salt
         return client.keys.backup_salt_for(seed, size_bytes) if keeps_key else client.keys.salt_for(seed), keeps_key
+
+
+async def list_version(client: ClientSession, change: Callable[[], object], record: Record) -> None:
+    """Make a change in the catalog of all homes, unless it raises OutdatedError. `record`: the part that the put has made."""
+    database, action = client.catalog.database, "recording a version"
+    try:
+        if not await client.catalog_sync.is_on():
+            await asyncio.to_thread(database.batch, action, change)
+            return
+        while True:
+            with suppress(HeadConflict):  # other homes are making progress
+                await client.catalog_sync.sync_with(change)
+                break
+    except OutdatedError:
+        if (hold := current_hold()) is not None:  # no repetition needs its segments, so their rent ends at once
+            hold.may_resume = False
+        client.batching.changed(is_on_ledger=True)
+        raise
+    await asyncio.to_thread(database.batch, action, record)  # only the home needs some of it
 
 
 def _note_version(

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Collection, Sequence
 from contextlib import aclosing, closing, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final
 
 from dds.client.discovery.annotations import own_annotations
@@ -34,6 +35,8 @@ from dds.wire.log import LOGGED_CLASS
 from dds.wire.manifest import Manifest, open_manifest
 from dds.wire.withdrawals import withdrawal_of
 
+HOLD_WAIT_S: Final = 5.0  # for an edit that shares a segment with the object
+POLL_S: Final = 0.1
 FORMER_SEGMENTS_MAX: Final = 256  # that the withdrawal of a former key's manifest names besides its own
 
 
@@ -143,6 +146,7 @@ class Withdrawal:
         """A put of the same bytes that is running, or that only another home lists, shows in the segments' holds and pins."""
         network, catalog = self.network, self.catalog
         if (ledger := network.configured_ledger()) is not None and self.segments:
+            is_held = await self._stays_held(named)
             books = await read_books(ledger, network.key.public, sorted(self.segments), network.now_ms)
             payers = {each.contract for entry in books.segments.values() for each in paying(entry)} - books.contracts.keys()
             if named and payers & books.endowed.keys() and await self._endowment() in payers:
@@ -154,15 +158,25 @@ class Withdrawal:
             lasting = (outlasts_erasure(books, each, network.key.public, is_own=False) for each in books.segments.values())
             if not self.stays and any(lasting):
                 self.stays = "others can still restore a segment that holds it, so nodes keep its bytes until then"
-            held = await asyncio.to_thread(catalog.keeping.held, network.now_ms())
             known = await asyncio.to_thread(lambda: {*catalog.terms.needed(named), *catalog.keeping.vacated(named)})
             planner = Planner(ledger, network.key, catalog, network, shares_catalog(catalog), is_asked=True)
-            if named & held:
+            if is_held:
                 raise UnavailableError("a running put of this home uses its data")
             is_needed = (self.is_disputed and bool(named)) or any(running(books, each) for each in named - known)
             if is_needed or await planner.relied_on_elsewhere(books, named):
                 raise NeededElsewhereError("another home of this key may have stored it too (see 'dds catalog check')")
         return not await asyncio.to_thread(catalog.references, self.content)
+
+    async def _stays_held(self, named: set[SegmentID]) -> bool:
+        """Wait briefly for the puts that are running. One that begins later has none of the manifests that were found."""
+        running_now = partial(self.catalog.keeping.holders_of, named, self.network.now_ms())
+        earlier = await asyncio.to_thread(running_now)
+        for _ in range(round(HOLD_WAIT_S / POLL_S)):
+            if not earlier:
+                break
+            await asyncio.sleep(POLL_S)
+            earlier &= await asyncio.to_thread(running_now)
+        return bool(earlier)
 
     async def _endowment(self) -> bytes:
         """The contract that the object's endowment would have. Those who paid into it may rely on this identity's manifest."""

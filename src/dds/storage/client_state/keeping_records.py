@@ -102,6 +102,11 @@ class KeepingRecords:
         self.end_dead_holds(now_ms)
         return {segment for (segment,) in self._rows("SELECT segment FROM holds")}
 
+    def holders_of(self, segments: Collection[SegmentID], now_ms: int) -> set[str]:
+        """Name the running operations that rely on any of these."""
+        self.end_dead_holds(now_ms)
+        return {holder for holder, segment in self._rows("SELECT holder, segment FROM holds") if segment in segments}
+
     def end_dead_holds(self, now_ms: int) -> None:
         holder = ""
         while holder := self._rows("SELECT min(holder) FROM holds WHERE holder > ?", holder)[0][0]:
