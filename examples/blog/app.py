@@ -19,7 +19,8 @@ from dds.asgi import FileResponse
 
 SECRET = os.environ["BLOG_SECRET"].encode()
 SECRET_BYTES_MIN = 32
-UPLOAD_BYTES_MAX = 10 << 20
+IMAGE_BYTES_MAX = 10 << 20
+TEXT_BYTES_MAX = 256 << 10
 TITLE_BYTES_MAX = 200
 PAGE_ARTICLES_MAX = 20
 PAGE_HEADERS = {"Content-Security-Policy": "default-src 'none'; img-src 'self'", "Cache-Control": "private, no-cache"}
@@ -81,7 +82,9 @@ async def articles(
     limit: Annotated[int, Query(ge=1, le=PAGE_ARTICLES_MAX)] = PAGE_ARTICLES_MAX,
 ) -> HTMLResponse:
     async def item(slug: str) -> str:
-        title = (await store.text(version, slug, TITLE_BYTES_MAX)).partition("\n")[0]
+        title = (
+            (await store.text(version, slug, TITLE_BYTES_MAX)).partition("\n")[0].rstrip("\ufffd")
+        )  # it may end in half a character
         return f'<p><a href="{escape(slug)}/">{escape(title.strip() or slug)}</a>'
 
     slugs = await store.slugs(version, after, limit + 1)
@@ -93,7 +96,7 @@ async def articles(
 async def article(version: Version, slug: Word) -> HTMLResponse:
     title, *lines = (await store.text(version, slug)).split("\n")
     images = [f'<p><img src="{escape(name)}" alt="">' for name in await store.files(version, slug) if name != TEXT]
-    return page(title, "\n".join([*(f"<p>{escape(line)}" for line in lines if line), *images]))
+    return page(title.strip() or slug, "\n".join([*(f"<p>{escape(line)}" for line in lines if line.strip()), *images]))
 
 
 @app.api_route("/{author}/{shelf}/{slug}/{name}", methods=["GET", "HEAD"])
@@ -105,11 +108,11 @@ async def file(version: Version, slug: Word, name: FileName) -> Response:
 async def save(
     author: Word, shelf: Shelf, slug: Word, name: FileName, request: Request, if_match: Annotated[str | None, Header()] = None
 ) -> None:
-    data = bytearray()
+    data, bytes_max = bytearray(), TEXT_BYTES_MAX if name == TEXT else IMAGE_BYTES_MAX
     async for piece in request.stream():
         data += piece
-        if len(data) > UPLOAD_BYTES_MAX:
-            raise HTTPException(413, f"a file may have {UPLOAD_BYTES_MAX} bytes")
+        if len(data) > bytes_max:
+            raise HTTPException(413, f"this file may have {bytes_max} bytes")
     await store.save(author, shelf, slug, name, bytes(data), if_match and if_match.strip('"'))
 
 
@@ -129,7 +132,7 @@ async def delete(author: Word, shelf: Shelf, slug: Word) -> None:
 async def refuse(_: Request, error: Exception) -> Response:
     """The messages of DDS are for the operator: they name what the home stores."""
     if isinstance(error, ChangedError):
-        return JSONResponse({"detail": "the article is not as you expect; load it again"}, 412)
+        return JSONResponse({"detail": "the article has changed, exists already, or has no text yet; load it again"}, 412)
     if isinstance(error, ConflictError):
         return JSONResponse({"detail": "this name is taken"}, 409)
     if isinstance(error, NoEntryError) or (isinstance(error, NotFoundError) and isinstance(error, InputError)):

@@ -16,7 +16,7 @@ async def follow(client: Client, address: str) -> None:
             if change.change != "removed":
                 with suppress(UnavailableError):  # the author may have erased this version already
                     text = await client.read(f"{update.content}/{change.path}", 0, TITLE_BYTES_MAX)
-                    title = text.decode(errors="replace").partition("\n")[0]
+                    title = text.decode("utf-8-sig", "replace").partition("\n")[0].rstrip("\r\ufffd")
             print(f"{address[-8:]} {change.change} {change.path!r} {title!r}", flush=True)  # !r escapes control characters
 
 

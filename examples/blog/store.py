@@ -3,6 +3,7 @@
 `author`, `slug` and `file` become names and paths, so they must match the patterns in app.py.
 """
 
+import logging
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Literal
@@ -49,7 +50,7 @@ class Store:
         return "/".join([version, "articles", *path])
 
     async def text(self, version: str, slug: str, stop: int | None = None) -> str:
-        return (await self.client.read(self.link(version, slug, TEXT), 0, stop)).decode(errors="replace")
+        return (await self.client.read(self.link(version, slug, TEXT), 0, stop)).decode("utf-8-sig", "replace")
 
     async def save(self, author: str, shelf: Shelf, slug: str, file: str, data: bytes, replaces: str | None) -> None:
         """`replaces` is the ContentID that the file must have, or None for a new one. An article begins with its text."""
@@ -60,7 +61,7 @@ class Store:
         await self._edit_if(author, shelf, slug, is_as_seen, put={f"articles/{slug}/{file}": data})
 
     async def publish(self, author: str, slug: str) -> None:
-        """It replaces no other post, and can be repeated after a failure."""
+        """It replaces no other post, and can be repeated while the draft is there."""
         version, path = await self.newest(author, "drafts"), f"articles/{slug}"
         draft, source = await self.files(version, slug), Linked(self.link(version, slug))
         await self._edit_if(author, "posts", slug, lambda now: now in ({}, draft), put={path: source})
@@ -68,7 +69,9 @@ class Store:
             await self._edit_if(author, "drafts", slug, lambda now: now == draft, remove=[path], erase=True)
 
     async def delete(self, author: str, shelf: Shelf, slug: str) -> None:
-        await self._edit(author, shelf, remove=[f"articles/{slug}"], erase=True)
+        done = await self._edit(author, shelf, remove=[f"articles/{slug}"], erase=True)
+        for note in done.erased.staying if done.erased else ():
+            logging.getLogger("blog").warning("deleting %s of %s: %s", slug, author, note)
 
     async def _edit_if(self, author: str, shelf: Shelf, slug: str, holds: Callable[[Files], bool], **changes: Any) -> None:
         """`expected` covers the whole tree. After a conflict, the edit goes on if only other articles have changed."""
