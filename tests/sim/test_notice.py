@@ -10,7 +10,7 @@ from dds.ledger.rules import witnesses
 from dds.primitives.cid import parse_cid
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
-from harness.sim.tester.erasure import Erasures, _Erased
+from harness.sim.tester.erasure import Erased, Erasures
 from harness.sim.tester.world import DAY_S
 from tests.sim.test_erasure import is_readable, put
 from tests.sim.test_small_networks import village
@@ -66,7 +66,7 @@ async def erased_in_time(world, is_new_home):
         told = await it.dds(home, "rm", content, "--erase", "--yes")
         date_ms, purge = told["gone_by_ms"], told["purge_by_ms"] and (home, told["purge_by_ms"])
         assert date_ms <= world.now_ms() + 33 * DAY_MS
-        erased.append(_Erased(it.owner, parse_cid(content), Random(seed).randbytes(2000), date_ms, purge))
+        erased.append(Erased(it.owner, parse_cid(content), Random(seed).randbytes(2000), date_ms, purge))
     assert [bool(each.purge) for each in erased] == [False, False, False, True]
     await Erasures(it.users, it.faults, None)._purge_at_last(erased)
     for each in erased:
@@ -84,7 +84,7 @@ async def erased_without_verdicts(world):
     await it.dds(it.home, "rm", removed, "--yes")
     date_ms = (await it.dds(it.home, "rm", secret, "--erase", "--yes"))["gone_by_ms"]
     machine.EPOCH_STEPS = (witnesses.close_epoch, *machine.EPOCH_STEPS[1:])  # as in production, a pause has no verdicts
-    erased = _Erased(it.owner, parse_cid(secret), Random(0).randbytes(300_000), date_ms)
+    erased = Erased(it.owner, parse_cid(secret), Random(0).randbytes(300_000), date_ms)
     await Erasures(it.users, it.faults, None)._check_disks(erased)
     await it.dds(it.home, "restore", removed, "--yes")
     assert await is_readable(world, it, removed), "so the rent clock has stood"

@@ -21,7 +21,7 @@ from dds.primitives.hashing import sha256
 from dds.runtime.dates import date_text, iso_text
 from dds.storage.client_state.tombstones import Tombstones
 from dds.wire.catalog import SALT_BYTES, Root, seal
-from harness.sim.tester.erasure import KEYS, Erasures, _Erased
+from harness.sim.tester.erasure import KEYS, Erased, Erasures
 from harness.sim.tester.world import DAY_S
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_erasure import is_readable
@@ -237,7 +237,7 @@ async def a_neighbour_of_erased_data_is_restored(world, command):
     await it.dds(it.home, command, name, "--term", "1y", "--yes")
     await wait_days(world, 2)
     assert command == "renew" or not await removed(it)
-    erased = _Erased(it.owner, parse_cid(secret["content"]), data(1, 2000), gone_by_ms)
+    erased = Erased(it.owner, parse_cid(secret["content"]), data(1, 2000), gone_by_ms)
     await Erasures(it.users, it.faults, it.reading._uploads)._check_disks(erased)
     assert await me.get(name) == data(2, 2000)
 
@@ -280,7 +280,7 @@ async def a_segment_from_before_a_repack_is_restored(world):
     me.home = await it.users.restore(it.owner)
     await it.dds(me.home, "restore", "note", "--term", "1y", "--yes")
     await wait_days(world, 15)
-    erased = _Erased(it.owner, parse_cid(secret["content"]), data(1, 2000), gone_by_ms)
+    erased = Erased(it.owner, parse_cid(secret["content"]), data(1, 2000), gone_by_ms)
     await Erasures(it.users, it.faults, it.reading._uploads)._check_disks(erased)
     assert await me.get("note") == data(2, 2000)
 
@@ -300,7 +300,7 @@ async def a_neighbour_of_an_erased_upload_is_restored(world):
     assert len({each["segments"][0]["segment"] for each in found}) == 1
     await me.rm("note")
     assert await uploads.delete_blob(KEYS[0], sha256(secret).hex()) and await uploads.sweep_fully()
-    erased = _Erased(it.owner, cid_of(secret), secret, world.now_ms() + 33 * 1000 * DAY_S)
+    erased = Erased(it.owner, cid_of(secret), secret, world.now_ms() + 33 * 1000 * DAY_S)
     await wait_days(world, 1)
     assert await uploads.purge_fully()
     await wait_days(world, 11)
