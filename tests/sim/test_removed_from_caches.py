@@ -41,7 +41,7 @@ async def warm_caches(world):
     folder = parse_cid((await me.dds(me.home, "put", it.users.write(files, "album"), "--yes"))["content"])
     other = parse_cid((await me.dds(me.home, "put", it.users.write({"a": data(3)}, "other"), "--yes"))["content"])
     for each in folder, other:
-        await caches._cache(each)
+        await caches.cache(each)
     edge, file = caches._caches[0], cid_of(files["a"])
     assert await from_the_edge(world, edge, folder, folder) == (True, True)
     assert (await from_the_edge(world, edge, folder, file))[0]
