@@ -64,6 +64,7 @@ async def an_heir_works_with_what_it_got(world):
     part = {"content": cid_text(cid_of(data(1)))}
     posts = [await me.put(f"post{each}", data(each, 900), "--append-log") for each in range(3)]
     await with_client(world, it.home, lambda client: client.posts.pack())
+    assert [len(await served(it, each)) for each in posts] == [1, 1, 1], "a holder has missed the truncation"
     await me.rm("removed")
     await me.rm("erased", "--erase")
     with patch.object(Withdrawal, "run", side_effect=UnavailableError("the link is down")):

@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from dds.client.discovery.holders import NODES_ASKED_MAX, find_addresses, referred_holders
 from dds.client.discovery.network import Network
@@ -81,7 +81,7 @@ async def wait_until(
 
 async def wait_for_late(
     network: Network,
-    pending: Mapping[asyncio.Task[None], NodeID],
+    pending: Mapping[asyncio.Task[Any], NodeID],
     local_s: float,
     is_enough: Callable[[], bool] = lambda: False,
     *,

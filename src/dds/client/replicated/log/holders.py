@@ -303,7 +303,7 @@ class Holders:
     async def write(
         self, fence: Verified[Fence], marks: Marks, batch: Batch | None, *, to_all: bool = False, writer: Progress | None = None
     ) -> None:
-        """Return when m + 1 holders have the marks and the batch on disk. With `to_all`, the others get them afterwards.
+        """Return when m + 1 holders have the marks and the batch on disk. With `to_all`, wait briefly for the others too.
 
         Raises:
             LogFenced, LogSealed, LogBehind, NotEnoughNodes; or the ledger cannot be read.
@@ -320,8 +320,12 @@ class Holders:
                 raise LogSealed("the holders of a log are changing", hint="try again shortly")
             raise self._too_few(copies_on(self.group, write.acked), self.copies)
         self._preferred = list(dict.fromkeys([*write.acked, *self._preferred]))
-        for node in (node for node in self.group.nodes if to_all and node not in write.acked):
-            self._detach(asyncio.create_task(self._offer(node, write)), node)
+        others = [node for node in self.group.nodes if to_all and node not in write.acked]
+        pending = {asyncio.create_task(self._offer(node, write)): node for node in others}
+        for task, node in pending.items():
+            self._detach(task, node)
+        if pending:  # a program that ends now would cancel them, and those holders would go on serving dropped records
+            await wait_for_late(self._network, pending, HEDGE_S, is_holder=bool(self._own))
 
     def _missing(self, write: _Write) -> int:
         return max(0, self.copies - copies_on(self.group, write.acked))
