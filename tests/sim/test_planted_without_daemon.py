@@ -65,7 +65,7 @@ async def the_log_of_posts_is_read_without_its_first_record(world):
 
 
 async def a_site_drops_the_versions_that_it_keeps(world):
-    plant(sites._switch, "each not in kept and (", "each not in kept or (")
+    plant(sites._switch, "cid not in kept and (", "cid not in kept or (")
     it = await Photographer().begin(world)
     it.files["index.html"] = it.random.randbytes(100_000)
     content = (await it.dds("publish", it.users.write(it.files, "site"), "--name", "blog", "--term", "2y", "--yes"))["content"]
