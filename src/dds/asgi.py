@@ -32,7 +32,7 @@ _Base: Any = import_module("starlette.responses").Response if find_spec("starlet
 _ALWAYS: Final = {"x-content-type-options": "nosniff", "content-security-policy": INERT, "cache-control": "private, no-cache"}
 
 
-class FileResponse(_Base):  # type: ignore[misc]
+class FileResponse(_Base):  # type: ignore[misc]  # the base is chosen at run time
     """An ASGI application, and a response for Starlette and FastAPI. A browser runs no script in what it sends.
 
     `content` is a link, and may be a visitor's text. `media_type` replaces the file's own. `headers` are sent with the file,

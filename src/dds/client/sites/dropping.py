@@ -60,6 +60,10 @@ async def remove_dropped(client: ClientSession, batch: Sequence[Dropped], *, com
     return plan
 
 
+def _known(batch: Sequence[Dropped], catalog: Catalog) -> list[Dropped]:
+    return [each for each in batch if each.is_known(catalog)]
+
+
 class LaterRemovals:
     """One removal serves all the edits of BATCH_S. It repacks nothing, since edits merge small segments themselves."""
 
@@ -89,7 +93,7 @@ class LaterRemovals:
             waiting, self._waiting = self._waiting, []
             try:
                 await client.refresh_catalog()
-                ready = await asyncio.to_thread(lambda: [each for each, _ in waiting if each.is_known(client.catalog)])  # noqa: B023
+                ready = await asyncio.to_thread(_known, [each for each, _ in waiting], client.catalog)
                 if ready:
                     await remove_dropped(client, ready, compacts=False)
             except DDSError as error:
